@@ -48,7 +48,7 @@ CLUSTER_LAYERS = [  # the same for cluster/src
 ]
 REMOTE_LAYERS = [  # and for remote/src
     "backoff", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
-    "names", "store", "leases", "tier", "tiered", "archive", "wal", "subscriptions", "modes", "internal",
+    "names", "tls", "store", "leases", "tier", "tiered", "archive", "wal", "subscriptions", "modes", "internal",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
     "config", "error", "panics", "lifetime", "roles", "commands", "starts", "manifest", "restored",

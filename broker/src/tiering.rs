@@ -19,11 +19,10 @@ use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId
 #[cfg(feature = "etcd")]
 use thalweg_remote::internal::leases::{Etcd, EtcdOptions};
 use thalweg_remote::internal::modes::{Storage, StorageConfig};
+use thalweg_remote::internal::store::open_configured;
 use thalweg_remote::internal::tier::{Ownership, Roles, TierExt, open_tier};
 use thalweg_remote::internal::tiered::MANIFEST_COPY;
-use thalweg_remote::store::{
-    self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
-};
+use thalweg_remote::store::{Folder, ObjectStore, OperationStats, RetryingStore, StoreStats};
 use thalweg_remote::tier::{StartError, Tier, TierError, TierStatus};
 
 pub(crate) use self::freshness::{Freshness, forget_run};
@@ -96,7 +95,7 @@ impl Places {
 /// The store that `store.url` names; none if it is not set.
 pub(crate) fn open_raw_store(config: &BrokerConfig) -> Result<Option<Arc<dyn ObjectStore>>, ConfigError> {
     let Some(url) = &config.store.url else { return Ok(None) };
-    let opened = store::open(url, &StoreOptions::default());
+    let opened = open_configured(url);
     opened.map(Some).map_err(|error| ConfigError::new("store.url", url, error.to_string()))
 }
 

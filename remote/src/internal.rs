@@ -62,7 +62,7 @@ pub mod store {
     pub use crate::store::remote::Download;
     #[cfg(feature = "sim")]
     pub use crate::store::simulated::SimulatedStores;
-    pub use crate::store::url::{folder_of, open_with_environment};
+    pub use crate::store::url::{folder_of, open_configured, open_with_environment};
 }
 
 pub mod subscriptions {
@@ -76,6 +76,11 @@ pub mod text_file {
 
 pub mod threads {
     pub use crate::threads::*;
+}
+
+#[cfg(feature = "tls")]
+pub mod tls {
+    pub use crate::tls::*;
 }
 
 pub mod tiered {

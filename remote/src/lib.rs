@@ -32,6 +32,8 @@ mod threads;
 mod throttle;
 pub mod tier;
 mod tiered;
+#[cfg(feature = "tls")]
+mod tls;
 mod wal;
 
 pub use archive::{Archive, ArchiveError, open_view, open_view_with, read_archives};

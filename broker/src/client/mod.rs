@@ -13,7 +13,6 @@ mod scram;
 mod tls;
 mod token;
 mod topic;
-mod verifier;
 mod versions;
 
 pub use cluster::{Cluster, To};

@@ -4,12 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use thalweg_remote::internal::pem;
+use thalweg_remote::internal::tls::Verifier;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::{WantsClientCert, WebPkiServerVerifier};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+use tokio_rustls::rustls::client::WantsClientCert;
+use tokio_rustls::rustls::{ClientConfig, ConfigBuilder};
 
-use crate::client::verifier::Verifier;
 use crate::security::version_hint;
 
 /// Whom to believe.
@@ -63,43 +62,33 @@ impl Tls {
     }
 
     fn trusting(roots: Option<&Path>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
-        let mut store = RootCertStore::empty();
-        let trusted = match roots {
-            Some(dir) if dir.is_dir() => {
-                let found = rustls_native_certs::load_certs_from_paths(None, Some(dir));
-                store.add_parsable_certificates(found.certs.iter().cloned());
-                if store.is_empty() {
-                    let reason = "the directory has no readable certificate in PEM format".to_owned();
-                    return Err(TlsError::Roots { file: dir.to_owned(), reason });
+        let mut verifier = Verifier::default();
+        match roots {
+            Some(path) => {
+                let wrong = |reason: String| TlsError::Roots { file: path.to_owned(), reason };
+                if path.is_dir() {
+                    if verifier.trust(rustls_native_certs::load_certs_from_paths(None, Some(path)).certs) == 0
+                    {
+                        return Err(wrong(
+                            "the directory has no readable certificate in PEM format".to_owned(),
+                        ));
+                    }
+                } else {
+                    let found = pem::certificates(path).map_err(wrong)?;
+                    if found.len() != verifier.trust(found) {
+                        return Err(wrong("it contains an invalid certificate".to_owned()));
+                    }
                 }
-                found.certs
-            }
-            Some(file) => {
-                let wrong = |reason: String| TlsError::Roots { file: file.to_owned(), reason };
-                let found = pem::certificates(file).map_err(wrong)?;
-                for certificate in &found {
-                    store.add(certificate.clone()).map_err(|error| wrong(error.to_string()))?;
-                }
-                found
             }
             None => {
                 let found = rustls_native_certs::load_native_certs();
-                store.add_parsable_certificates(found.certs.iter().cloned());
-                if store.is_empty() {
+                if verifier.trust(found.certs) == 0 {
                     let reasons: Vec<_> = found.errors.iter().map(|error| error.context).collect();
                     return Err(TlsError::Host(reasons.join("; ")));
                 }
-                found.certs
             }
-        };
-        let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider()).build();
-        let standard = standard.expect("the store has a root, and there are no revocation lists");
-        let algorithms = provider().signature_verification_algorithms.all;
-        Ok(ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .expect("ring knows TLS 1.2 and 1.3")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted, algorithms })))
+        }
+        Ok(verifier.into_config())
     }
 }
 
@@ -111,10 +100,4 @@ pub(super) fn explain(error: &impl ToString) -> Option<String> {
         }),
         hint => Some(format!("the certificate is too old{hint}")),
     }
-}
-
-/// The cryptography below TLS, by name: another part of the program may bring a second one.
-#[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }

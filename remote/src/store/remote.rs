@@ -1,7 +1,7 @@
 //! Cloud object stores and compatible servers: S3, Google Cloud Storage and Azure Blob Storage.
 //!
 //! Each operation is one attempt; `retrying.rs` adds retries. A checksum is stored with each object and
-//! verified when the entire object is read. Ranges and multipart objects have none.
+//! verified when the entire object is read. Ranges have none, and multipart objects have one only on Google.
 
 mod address;
 mod attest;
@@ -10,6 +10,7 @@ mod azure;
 mod cache;
 mod client;
 mod command;
+mod create;
 mod credentials;
 mod download;
 mod environment;
@@ -21,29 +22,28 @@ mod responses;
 mod services;
 mod transport;
 
-use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use opendal::options::WriteOptions;
-use opendal::{Builder, ErrorKind, HttpTransport, HttpTransporter, Metadata, OperationContext, Operator};
+use opendal::{ErrorKind, Metadata};
 use tokio::sync::OnceCell;
 
-use self::attest::Checksums;
 pub use self::download::Download;
 pub(super) use self::environment::Environment;
 use self::parts::{Dialect, S3Uploads, compose};
 use self::responses::Cause;
 pub(super) use self::services::open;
-use self::transport::CHECKSUM;
+use self::services::{Service, Setup};
 use super::listing::list_of_pages;
 use super::multipart::staged;
 use super::trial::creates_once;
 use super::{
     Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, StoreError, StoreFuture, name,
 };
-use crate::stretches;
+use crate::throttle::LogThrottle;
 
 /// Most characters of a reason. A proxy may respond with a whole web page.
 const REASON_CHARS_MAX: usize = 1000;
@@ -51,26 +51,30 @@ const REASON_CHARS_MAX: usize = 1000;
 /// A bucket or container, or what is below a prefix of it.
 pub(super) struct Remote {
     url: String,
-    operator: Operator,
-    dialect: Dialect,
-    checksums: Checksums,
+    setup: Setup,
+    warnings: LogThrottle,
     /// The result of the trial. A failure stays too, because a later race might pass by chance.
     is_conditional: OnceCell<bool>,
 }
 
 impl Remote {
-    /// A store by a service of opendal's. `url` is for messages.
-    ///
+    /// `url` is for messages.
+    fn new(url: String, setup: Setup) -> Self {
+        Self { url, setup, warnings: LogThrottle::default(), is_conditional: OnceCell::new() }
+    }
+
     /// # Errors
-    /// What is missing to reach it. Nothing is asked of the service yet.
-    fn new(
-        url: String,
-        (service, dialect, transport): (impl Builder, Dialect, impl HttpTransport),
-    ) -> Result<Self, String> {
-        let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport));
-        let operator = Operator::new(service).map_err(|error| error.message().to_owned())?;
-        let (checksums, is_conditional) = Default::default();
-        Ok(Self { url, operator: operator.with_context(context), dialect, checksums, is_conditional })
+    /// What is missing or invalid in the environment.
+    pub(super) fn check_setup(&self) -> Result<(), String> {
+        self.setup.service().map(drop)
+    }
+
+    /// A retry does not supply a missing setting, so that is a refusal.
+    fn service(&self, operation: Operation, name: &str) -> Result<Arc<Service>, StoreError> {
+        let refused = |reason: String| {
+            StoreError::new(&self.url, operation, name, Failure::Refused, &one_line(&reason))
+        };
+        self.setup.service().map_err(refused)
     }
 
     fn error(&self, operation: Operation, name: &str, error: &opendal::Error) -> StoreError {
@@ -81,19 +85,19 @@ impl Remote {
             None if error.message().is_empty() => error.kind().to_string(),
             None => error.message().to_owned(),
         };
-        StoreError::new(&self.url, operation, name, classify(error), &one_line(&reason))
+        let failed = StoreError::new(&self.url, operation, name, classify(error), &one_line(&reason));
+        // A wrong secret is retried like an outage, so the operator would wait for the caller's deadline.
+        if Cause::of(error) == Some(Cause::Unsigned) && self.warnings.allows() {
+            tracing::warn!(error = %failed, "there are no credentials for the object store");
+        }
+        failed
     }
 
     async fn create_now(&self, name: &str, bytes: Bytes) -> Result<Created, StoreError> {
         name::check(&self.url, Operation::Create, name, bytes.len())?;
-        let checksum = format!("{:08x}", stretches::checksum(&bytes));
-        let options = WriteOptions {
-            if_not_exists: true,
-            user_metadata: Some(HashMap::from([(CHECKSUM.to_owned(), checksum)])),
-            ..WriteOptions::default()
-        };
-        match self.operator.write_options(name, bytes, options).await {
-            Ok(_) => Ok(Created::Yes),
+        let service = self.service(Operation::Create, name)?;
+        match create::create(&service.operator, &service.dialect, name, bytes).await {
+            Ok(()) => Ok(Created::Yes),
             Err(error) if error.kind() == ErrorKind::ConditionNotMatch => Ok(Created::Exists),
             Err(error) => Err(self.error(Operation::Create, name, &error)),
         }
@@ -102,18 +106,19 @@ impl Remote {
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         const OPERATION: Operation = Operation::GetRange;
         name::check(&self.url, OPERATION, name, 0)?;
+        let operator = &self.service(OPERATION, name)?.operator;
         let failed = |error: &opendal::Error| self.error(OPERATION, name, error);
         let mut refused = None;
         // No service can be asked for nothing.
         if !range.is_empty() {
-            match self.operator.read_with(name).range(range.clone()).await {
+            match operator.read_with(name).range(range.clone()).await {
                 Ok(bytes) => return Ok(bytes.to_bytes()),
                 Err(error) if !may_be_short(&error) => return Err(failed(&error)),
                 Err(error) => refused = Some(error),
             }
         }
         // Only the object's length shows that data is missing. An error response alone does not.
-        let length = self.operator.stat(name).await.map(|metadata| metadata.content_length());
+        let length = operator.stat(name).await.map(|metadata| metadata.content_length());
         match (length, refused) {
             (Ok(length), _) if range.end > length => {
                 let Range { start, end } = range;
@@ -188,7 +193,7 @@ impl ObjectStore for Remote {
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             name::check(&self.url, Operation::Get, name, 0)?;
-            let read = self.operator.read(name).await;
+            let read = self.service(Operation::Get, name)?.operator.read(name).await;
             read.map(|bytes| bytes.to_bytes()).map_err(|error| self.error(Operation::Get, name, &error))
         })
     }
@@ -196,8 +201,8 @@ impl ObjectStore for Remote {
     fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
-            let Dialect::S3 { has_checksums: true, .. } = &self.dialect else { return Ok(None) };
-            let attested = self.checksums.of(&self.operator, name).await;
+            let service = self.service(Operation::Info, name)?;
+            let attested = service.checksums.of(&service.operator, &service.dialect, name).await;
             attested.map_err(|error| self.error(Operation::Info, name, &error))
         })
     }
@@ -209,7 +214,7 @@ impl ObjectStore for Remote {
     fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
         Box::pin(async move {
             name::check(&self.url, Operation::Info, name, 0)?;
-            match self.operator.stat(name).await {
+            match self.service(Operation::Info, name)?.operator.stat(name).await {
                 Ok(metadata) => Ok(Some(describe(name.to_owned(), &metadata))),
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(self.error(Operation::Info, name, &error)),
@@ -232,7 +237,8 @@ impl ObjectStore for Remote {
             if !name::can_begin(prefix) || max == 0 {
                 return Ok(Page::default());
             }
-            let page = pages::page(&self.operator, &self.dialect, (prefix, after), token).await;
+            let service = self.service(Operation::List, prefix)?;
+            let page = pages::page(&service.operator, &service.dialect, (prefix, after), token).await;
             page.map_err(|error| self.error(Operation::List, prefix, &error))
         })
     }
@@ -240,9 +246,13 @@ impl ObjectStore for Remote {
     fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
         Box::pin(async move {
             name::check(&self.url, Operation::Multipart, name, 0)?;
-            let (operator, failed) = (&self.operator, |error| self.error(Operation::Multipart, name, &error));
-            match &self.dialect {
-                Dialect::S3 { .. } => S3Uploads::step(operator, name, step).await.map_err(failed),
+            let service = self.service(Operation::Multipart, name)?;
+            let (operator, failed) =
+                (&service.operator, |error| self.error(Operation::Multipart, name, &error));
+            match &service.dialect {
+                Dialect::S3 { lists_folders, .. } => {
+                    S3Uploads::step(operator, lists_folders.load(Relaxed), name, step).await.map_err(failed)
+                }
                 Dialect::Azure(blocks) => blocks.step(operator, name, step).await.map_err(failed),
                 Dialect::Google { .. } => {
                     staged(self, name, step, |all| compose(operator, name, all.to_vec()).map_err(failed))
@@ -255,7 +265,7 @@ impl ObjectStore for Remote {
     fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             name::check(&self.url, Operation::Delete, name, 0)?;
-            requests::delete(&self.operator, name)
+            requests::delete(&self.service(Operation::Delete, name)?.operator, name)
                 .await
                 .map_err(|error| self.error(Operation::Delete, name, &error))
         })

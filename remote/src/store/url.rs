@@ -89,8 +89,32 @@ pub(super) const KEYS: &str =
 /// | `azblob://container/prefix` | `account`, or `endpoint`; one with `http://` needs the account's key |
 ///
 /// # Errors
-/// [`OpenError`] says what to change. It sends no request to a remote store yet.
+/// [`OpenError`] says what to change. Of a remote store, only the URL is checked. If credentials or other
+/// settings are missing from the environment, its requests fail and say so.
 pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    open_in_process(url, options, Check::Url)
+}
+
+/// Like [`open`], for a server that should not start if a setting is missing from its environment.
+///
+/// # Errors
+/// As [`open`], and what is missing or invalid in the environment. Credentials are not fetched yet.
+pub fn open_configured(url: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    open_in_process(url, &StoreOptions::default(), Check::Environment)
+}
+
+/// What must be valid for a remote store to open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    Url,
+    Environment,
+}
+
+fn open_in_process(
+    url: &str,
+    options: &StoreOptions,
+    check: Check,
+) -> Result<Arc<dyn ObjectStore>, OpenError> {
     #[cfg(feature = "sim")]
     if let Some(stores) = thalweg_io::sim::Process::service::<super::simulated::SimulatedStores>() {
         return Ok(stores.remote.clone());
@@ -100,7 +124,7 @@ pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, O
     let variables = std::env::vars_os().chain(home);
     let variables =
         variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    open_with_environment(url, options, &variables.collect::<Vec<_>>())
+    open_in(url, options, &variables.collect::<Vec<_>>(), check)
 }
 
 /// Like [`open`], with these variables instead of the process's environment. They select the endpoint, proxy,
@@ -113,6 +137,15 @@ pub fn open_with_environment(
     options: &StoreOptions,
     variables: &[(String, String)],
 ) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    open_in(url, options, variables, Check::Url)
+}
+
+fn open_in(
+    url: &str,
+    options: &StoreOptions,
+    variables: &[(String, String)],
+    check: Check,
+) -> Result<Arc<dyn ObjectStore>, OpenError> {
     if url == "memory:" {
         return Ok(Arc::new(Memory::default()));
     }
@@ -121,9 +154,9 @@ pub fn open_with_environment(
     };
     match scheme {
         "file" => open_folder(rest, Folder::open),
-        "s3" => open_remote("s3", rest, options, variables),
-        "gs" => open_remote("gs", rest, options, variables),
-        "azblob" => open_remote("azblob", rest, options, variables),
+        "s3" => open_remote("s3", rest, options, variables, check),
+        "gs" => open_remote("gs", rest, options, variables, check),
+        "azblob" => open_remote("azblob", rest, options, variables, check),
         other if other.chars().all(char::is_alphanumeric) => {
             Err(OpenError::Scheme(format!(", not with {other}://")))
         }
@@ -179,6 +212,7 @@ fn open_remote(
     _: &str,
     _: &StoreOptions,
     _: &[(String, String)],
+    _: Check,
 ) -> Result<Arc<dyn ObjectStore>, OpenError> {
     Err(OpenError::Feature { scheme })
 }
@@ -189,9 +223,14 @@ fn open_remote(
     rest: &str,
     options: &StoreOptions,
     variables: &[(String, String)],
+    check: Check,
 ) -> Result<Arc<dyn ObjectStore>, OpenError> {
     let env = super::remote::Environment::new(variables);
-    Ok(Arc::new(super::remote::open(scheme, rest, options.keys.as_ref(), &env)?))
+    let store = super::remote::open(scheme, rest, options.keys.clone(), env)?;
+    if check == Check::Environment {
+        store.check_setup().map_err(|reason| OpenError::Place { scheme, reason })?;
+    }
+    Ok(Arc::new(store))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 use thalweg_io::isolation::ran_in_child;
 use thalweg_remote::internal::store::open_with_environment;
@@ -40,7 +41,9 @@ impl Seen {
 }
 
 /// Starts a server that responds by path, and notes each path with its `Authorization` header.
-async fn mock(responses: impl Fn(&str) -> (u16, &'static str) + Clone + Send + 'static) -> (String, Seen) {
+pub(super) async fn mock(
+    responses: impl Fn(&str) -> (u16, &'static str) + Clone + Send + 'static,
+) -> (String, Seen) {
     let seen = Seen::default();
     let noted = seen.clone();
     let address = server::serve(move |request: Request<Incoming>| {
@@ -105,12 +108,17 @@ impl Machine {
     }
 
     /// Puts TLS in front of a server. Returns its address and the file with its certificate.
-    #[expect(deprecated, reason = "the test has only one cryptography provider")]
     pub(super) async fn with_tls(&self, plain: &str) -> (String, String) {
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+        self.with_certificate(plain, &CertificateParams::new(["127.0.0.1".to_owned()]).unwrap()).await
+    }
+
+    #[expect(deprecated, reason = "the test has only one cryptography provider")]
+    async fn with_certificate(&self, plain: &str, certificate: &CertificateParams) -> (String, String) {
+        let signing_key = KeyPair::generate().unwrap();
+        let made = certificate.self_signed(&signing_key).unwrap();
+        let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
         let config = ServerConfig::builder().with_no_client_auth();
-        let config = config.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
+        let config = config.with_single_cert(vec![made.der().clone()], key.into()).unwrap();
         let (acceptor, plain) = (TlsAcceptor::from(Arc::new(config)), plain.replace("http://", ""));
         let address = accept(move |stream| {
             let (acceptor, plain) = (acceptor.clone(), plain.clone());
@@ -119,7 +127,7 @@ impl Machine {
                     .await
             }
         });
-        (format!("https://{}", address.await), self.write("ca.pem", &made.cert.pem()))
+        (format!("https://{}", address.await), self.write("ca.pem", &made.pem()))
     }
 }
 
@@ -167,7 +175,7 @@ async fn s3() -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_is_found_by_variables_and_by_the_profile() {
     let (machine, s3) = (Machine::new().await, s3().await);
-    // Without a region, opening fails unless an endpoint was found.
+    // Without a region, a request fails unless an endpoint was found.
     machine.writes_and_reads("s3://bucket", &format!("{KEYS} AWS_ENDPOINT_URL_S3={s3}")).await;
     machine.write(".aws/config", &format!("[profile own]\nendpoint_url = {s3}\n"));
     machine.write(
@@ -185,8 +193,8 @@ async fn a_private_ca_and_the_proxy_variables_are_honoured() {
     let ((proxy, seen), url) = (proxy(&s3).await, &server::url(&s3));
     let error = machine.delete(url, KEYS).await.unwrap_err();
     assert!(error.reason.contains("certificate"), "{error}");
-    let error = machine.open(url, &format!("{KEYS} AWS_CA_BUNDLE={ca}.gone")).err().unwrap();
-    assert!(error.to_string().contains("AWS_CA_BUNDLE"), "{error}");
+    let error = machine.delete(url, &format!("{KEYS} AWS_CA_BUNDLE={ca}.gone")).await.unwrap_err();
+    assert!(error.failure == Failure::Refused && error.reason.contains("AWS_CA_BUNDLE"), "{error}");
     let port = s3.rsplit(':').next().unwrap();
     for (variables, is_proxied) in [
         (format!("HTTPS_PROXY=http://{proxy}"), true),
@@ -203,6 +211,117 @@ async fn a_private_ca_and_the_proxy_variables_are_honoured() {
     let variables = format!("{KEYS} REQUESTS_CA_BUNDLE={ca} HTTPS_PROXY=http://user:word@{proxy}");
     machine.writes_and_reads(url, &variables).await;
     assert!(seen.take()[0].contains("Basic dXNlcjp3b3Jk"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_self_signed_certificate_that_is_marked_as_a_ca_is_verified() {
+    let (machine, (plain, _)) = (Machine::new().await, mock(|_| (204, "")).await);
+    for (host, last_year, is_trusted, refusal) in [
+        ("127.0.0.1", 2999, true, None),
+        ("127.0.0.1", 2999, false, Some("not in the CA bundle")),
+        ("127.0.0.1", 2001, true, Some("xpired")),
+        ("other.invalid", 2999, true, Some("not valid for name")),
+    ] {
+        let mut certificate = CertificateParams::new([host.to_owned()]).unwrap();
+        certificate.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        certificate.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        let (endpoint, ca) = machine.with_certificate(&plain, &certificate).await;
+        if !is_trusted {
+            // This replaces the file with a certificate of another key.
+            machine.with_certificate(&plain, &certificate).await;
+        }
+        match (machine.delete(&server::url(&endpoint), &format!("{KEYS} AWS_CA_BUNDLE={ca}")).await, refusal)
+        {
+            (Ok(()), None) => {}
+            (Err(error), Some(want)) if error.reason.contains(want) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_go_to_the_host_of_the_endpoint() {
+    let (machine, (store, _)) = (Machine::new().await, mock(|_| (404, "")).await);
+    // The proxy sees each host, and no name is looked up.
+    let (proxy, seen) = proxy(&store).await;
+    let variables = format!("{KEYS} HTTP_PROXY={proxy} AZURE_STORAGE_ACCOUNT=a AZURE_STORAGE_KEY=a2V5");
+    for (url, want) in [
+        ("s3://logs?endpoint=http://logs.own.localhost", "http://logs.own.localhost/logs/a"),
+        ("s3://127?endpoint=http://127.0.0.1:1/s3", "http://127.0.0.1:1/s3/127/a"),
+        ("s3://logs?endpoint=http://[::1]:1", "http://[::1]:1/logs/a"),
+        ("s3://logs?endpoint=http://logs.own.localhost&style=virtual", "http://logs.own.localhost/a"),
+        ("s3://logs?endpoint=http://own.localhost&style=virtual", "http://logs.own.localhost/a"),
+        ("s3://logs?endpoint=http://logs.s3.localhost", "http://logs.s3.localhost/a"),
+        ("s3://logs?endpoint=http://logs.s3.localhost&style=path", "http://logs.s3.localhost/logs/a"),
+        ("gs://logs?endpoint=http://logs.own.localhost", "http://logs.own.localhost/storage/v1/b/logs/o/a"),
+        ("azblob://logs?endpoint=http://logs.own.localhost", "http://logs.own.localhost/logs/a"),
+    ] {
+        machine.delete(url, &variables).await.unwrap();
+        let head = seen.take().remove(0);
+        assert!(head.starts_with(&format!("DELETE {want} ")) && !head.contains("Basic"), "{url}: {head}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_invalid_url_fails_the_opening() {
+    let machine = Machine::new().await;
+    for parameters in ["style=other", "style=virtual", "checksums=maybe", "sse=rot13"] {
+        assert!(machine.open(&format!("s3://a.b?{parameters}"), KEYS).is_err(), "{parameters}");
+    }
+    let (store, requests) = mock(|_| (204, "")).await;
+    let (store, ca) = machine.with_tls(&store).await;
+    for (scheme, variables, want) in [
+        ("s3", "AWS_EC2_METADATA_DISABLED=true", "no AWS credentials found"),
+        ("s3", "AWS_ACCESS_KEY_ID=a", "only one of"),
+        ("s3", "AWS_PROFILE=later", "is not in the config"),
+        ("gs", "NO_GCE_CHECK=true", "no Google credentials found"),
+        ("azblob", "AZURE_CLIENT_SECRET=s", "AZURE_TENANT_ID is not"),
+    ] {
+        let (url, variables) =
+            (format!("{scheme}://b?endpoint={store}"), format!("REQUESTS_CA_BUNDLE={ca} {variables}"));
+        let error = machine.delete(&url, &variables).await.unwrap_err();
+        assert!(error.failure == Failure::Refused && error.reason.contains(want), "{error:?}");
+    }
+    assert_eq!((machine.metadata_requests.take(), requests.take()), (vec![], vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_login_of_the_aws_cli_is_used() {
+    // The script could not start while another test's child has a copy of its open file.
+    if ran_in_child() {
+        return;
+    }
+    let (machine, url) = (Machine::new().await, server::url(&s3().await));
+    let keys = format!(r#"{{"Version":1,"AccessKeyId":"{KEY}","SecretAccessKey":"{SECRET}"}}"#);
+    let arguments = "configure export-credentials --format process --profile own";
+    let aws = machine.write("bin/aws", &format!("#!/bin/sh\n[ \"$*\" = '{arguments}' ] && echo '{keys}'"));
+    std::fs::set_permissions(aws, std::fs::Permissions::from_mode(0o755)).unwrap();
+    machine.write(".aws/config", "[profile own]\nlogin_session = arn:aws:iam::123456789012:user/own\n");
+    machine.writes_and_reads(&url, "AWS_PROFILE=own").await;
+    assert_eq!(machine.metadata_requests.take(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_service_gives_the_managed_identity_at_its_own_endpoint() {
+    let (machine, (store, seen)) = (Machine::new().await, mock(|_| (404, "")).await);
+    let (store, ca) = machine.with_tls(&store).await;
+    let issuer = server::serve(|request: Request<Incoming>| async move {
+        let want = "/token?api-version=2019-08-01&resource=https%3A%2F%2Fstorage.azure.com%2F&client_id=c";
+        Ok(if request.uri() == want && request.headers()["x-identity-header"] == "h" {
+            respond(StatusCode::OK, r#"{"access_token":"of-app","expires_on":"32000000000"}"#)
+        } else {
+            respond(StatusCode::BAD_REQUEST, "")
+        })
+    });
+    let variables = format!(
+        "REQUESTS_CA_BUNDLE={ca} IDENTITY_ENDPOINT={}/token IDENTITY_HEADER=h AZURE_CLIENT_ID=c",
+        issuer.await
+    );
+    machine.delete(&format!("azblob://b?endpoint={store}"), &variables).await.unwrap();
+    assert_eq!(
+        (seen.take(), machine.metadata_requests.take()),
+        (vec!["/b/a Bearer of-app".to_owned()], vec![])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -260,13 +379,14 @@ async fn a_source_that_fails_gives_its_reason_and_no_other_identity_is_used() {
         (&gs, format!("GOOGLE_APPLICATION_CREDENTIALS={junk}"), "GOOGLE_APPLICATION_CREDENTIALS"),
         (&gs, format!("XDG_CONFIG_HOME={}", machine.home.path().display()), gcloud.as_str()),
         (&azure, format!("{entra} AZURE_CLIENT_SECRET=SECRET"), "403"),
+        (&azure, format!("IDENTITY_ENDPOINT={denying} IDENTITY_HEADER=SECRET"), "IDENTITY_ENDPOINT: 403"),
         (&azure, format!("{entra} AZURE_CLIENT_CERTIFICATE_PATH={pem}"), "not valid PEM"),
         (&azure, format!("{entra} AZURE_FEDERATED_TOKEN_FILE={gone}"), "AZURE_FEDERATED_TOKEN_FILE"),
     ] {
         let error = machine.delete(url, &format!("REQUESTS_CA_BUNDLE={ca} {variables}")).await.unwrap_err();
         let shows_secret = error.reason.replace("AZURE_CLIENT_SECRET", "").contains("SECRET");
         assert!(error.reason.contains(want) && !shows_secret, "{variables}: {error}");
-        assert_eq!(error.failure, Failure::Refused, "{error}");
+        assert_eq!(error.failure, Failure::Unreachable, "{error}");
     }
     assert_eq!((machine.metadata_requests.take(), store_requests.take()), (vec![], vec![]));
 }
@@ -296,7 +416,7 @@ async fn google_and_azure_requests_carry_the_configured_identity() {
         let seen = seen.take();
         assert!(seen.len() == 1 && seen[0].contains(want), "{url} {variables}: {seen:?}");
     }
-    // With NO_GCE_CHECK, opening fails unless the emulator's endpoint was found.
+    // With NO_GCE_CHECK, a request fails unless the emulator's endpoint was found.
     machine
         .delete("gs://b", &format!("NO_GCE_CHECK=true STORAGE_EMULATOR_HOST={}", &plain[7..]))
         .await
@@ -314,7 +434,7 @@ async fn azurite_accepts_a_key_from_each_of_azures_variables() {
         (format!("{url}&account={account}"), format!("AZURE_STORAGE_ACCOUNT_KEY={key}")),
         (url.clone(), format!("AZURE_STORAGE_KEY={key}")),
         (url, format!("AZURE_STORAGE_ACCOUNT={account} AZURE_STORAGE_KEY={key}")),
-        // Without an account, opening fails unless the endpoint was found.
+        // Without an account, a request fails unless the endpoint was found.
         (
             "azblob://container".to_owned(),
             format!("AZURE_STORAGE_SERVICE_ENDPOINT={endpoint}/{account} AZURE_STORAGE_KEY={key}"),

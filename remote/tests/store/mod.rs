@@ -3,6 +3,8 @@
 #[cfg(feature = "remote")]
 mod access;
 #[cfg(feature = "remote")]
+mod checksums;
+#[cfg(feature = "remote")]
 pub(crate) mod counted;
 #[cfg(feature = "remote")]
 pub(crate) mod distant;

@@ -26,6 +26,13 @@ fn patient(store: Arc<dyn ObjectStore>, timeout_ms: u64) -> Arc<RetryingStore> {
     Arc::new(RetryingStore::new(store, config).unwrap())
 }
 
+/// An upload need not be read back.
+async fn attests(store: &dyn ObjectStore) {
+    store.create("checked", "123456789".into()).await.unwrap();
+    assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
+    assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_is_an_object_store() {
     let (_server, url) = server::start(&[]).await;
@@ -88,9 +95,7 @@ async fn minio_is_an_object_store() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     // It hangs up on some whose create comes second.
     suite::all(&(patient(store.clone(), RetryConfig::default().timeout_ms) as Arc<dyn ObjectStore>)).await;
-    store.create("checked", "123456789".into()).await.unwrap();
-    assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
-    assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);
+    attests(&*store).await;
     // An upload whose id was lost is found, and one for a longer name is left alone.
     let lost = store.multipart("lost/id", Multipart::Begin).await.unwrap();
     let other = store.multipart("lost/id2", Multipart::Begin).await.unwrap();
@@ -142,12 +147,14 @@ async fn a_store_that_rejects_checksums_and_requires_kms_takes_uploads() {
 async fn azurite_is_an_object_store() {
     let Some((_azurite, store)) = elsewhere::azurite() else { return };
     suite::all(&store).await;
+    attests(&*store).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gcs_emulator_is_an_object_store() {
     let Some((_emulator, store)) = google::start().await else { return };
     suite::all(&store).await;
+    attests(&*store).await;
     // More parts than it puts together at once.
     let (id, mut receipts) = (&store.multipart("many", Multipart::Begin).await.unwrap(), Vec::new());
     for number in 1..=33 {
@@ -158,10 +165,14 @@ async fn the_gcs_emulator_is_an_object_store() {
     assert_eq!(store.get("many").await.unwrap(), Vec::from_iter(b'B'..=b'b'));
 }
 
-#[test]
-fn no_token_is_sent_without_tls() {
+#[tokio::test]
+async fn no_token_is_sent_without_tls() {
     let url = "azblob://container?endpoint=http://127.0.0.1:1/account";
-    let error =
-        open_with_environment(url, &StoreOptions::default(), &[]).err().expect("there is no key").to_string();
-    assert!(error.contains("AZURE_STORAGE_ACCOUNT_KEY"), "{error}");
+    let variables = [("AZURE_STORAGE_BEARER_TOKEN".to_owned(), "dummy".to_owned())];
+    let store = open_with_environment(url, &StoreOptions::default(), &variables).unwrap();
+    let error = store.get("a").await.unwrap_err();
+    assert!(
+        error.failure == Failure::Refused && error.reason.contains("AZURE_STORAGE_ACCOUNT_KEY"),
+        "{error}"
+    );
 }

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use thalweg_remote::store::{Failure, ObjectStore, RetryConfig, RetryingStore};
 
-use super::access::{KEYS, Machine, Seen};
+use super::access::{KEYS, Machine, Seen, mock};
 use super::server::{self, respond};
 
 const EXPIRED: &str = "<Error><Code>ExpiredToken</Code><Message>The provided token has expired.</Message>\
@@ -157,19 +157,55 @@ async fn an_expired_token_is_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_sts_finds_expired_is_an_outage() {
+async fn any_failure_of_a_token_service_is_an_outage() {
     let machine = Machine::new().await;
     let token = machine.write("token", "dummy");
-    for (body, want) in [
-        ("<ErrorResponse><Error><Code>ExpiredTokenException</Code><Message/></Error></ErrorResponse>", true),
-        ("<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message/></Error></ErrorResponse>", false),
-    ] {
-        let sts = server::serve(move |_| async move { Ok(respond(StatusCode::BAD_REQUEST, body)) }).await;
-        let variables =
-            format!("AWS_ENDPOINT_URL_STS={sts} AWS_ROLE_ARN=r AWS_WEB_IDENTITY_TOKEN_FILE={token}");
-        let error = machine.open(&server::url(&sts), &variables).unwrap().get("a").await.unwrap_err();
-        assert!(error.is_retryable() == want && error.reason.contains("web identity"), "{error:?}");
+    let invalid = "<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message/></Error></ErrorResponse>";
+    for (status, body) in [(400, invalid), (429, ""), (503, "")] {
+        let (issuer, _) = mock(move |_| (status, body)).await;
+        let (store, ca) = machine.with_tls(&issuer).await;
+        let variables = format!(
+            "AWS_ENDPOINT_URL_STS={issuer} AWS_ROLE_ARN=r AWS_WEB_IDENTITY_TOKEN_FILE={token} \
+             AZURE_AUTHORITY_HOST={issuer} AZURE_TENANT_ID=t AZURE_CLIENT_ID=c \
+             AZURE_FEDERATED_TOKEN_FILE={token} REQUESTS_CA_BUNDLE={ca}"
+        );
+        for scheme in ["s3", "azblob"] {
+            let store = machine.open(&format!("{scheme}://b?endpoint={store}"), &variables).unwrap();
+            let error = store.get("a").await.unwrap_err();
+            assert!(error.is_retryable() && error.reason.contains("cannot get credentials"), "{error:?}");
+        }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_that_is_written_after_the_opening_is_used_and_then_kept() {
+    let (machine, store) = (Machine::new().await, Store::start("first", 403, "").await);
+    let (elsewhere, strays) = mock(|_| (404, "")).await;
+    let configure =
+        |endpoint: &str| machine.write(".aws/config", &format!("[default]\nendpoint_url={endpoint}"));
+    configure(&elsewhere);
+    // Without a profile's keys, the first finds no source, and the second a metadata service that fails.
+    let variables =
+        ["AWS_EC2_METADATA_DISABLED=true", &format!("AWS_EC2_METADATA_SERVICE_ENDPOINT={elsewhere}")];
+    let clients = variables.map(|variables| machine.open("s3://bucket", variables).unwrap());
+    for (client, want) in clients.iter().zip([Failure::Refused, Failure::Unreachable]) {
+        assert_eq!(client.delete("a").await.unwrap_err().failure, want);
+    }
+    configure(&store.address);
+    save(&machine, "first");
+    let a_setup_later = || tokio::time::sleep(Duration::from_millis(1100));
+    a_setup_later().await;
+    for client in &clients {
+        client.delete("a").await.unwrap();
+    }
+    configure(&elsewhere);
+    machine.write(".aws/credentials", "");
+    a_setup_later().await;
+    for client in &clients {
+        client.delete("a").await.unwrap();
+    }
+    assert_eq!(store.seen.take(), ["first"; 4]);
+    assert!(strays.take().iter().all(|request| request.starts_with("/latest/")));
 }
 
 /// Every signer refuses credentials that expire within ten seconds, if it is told their expiry time.

@@ -34,6 +34,7 @@ async fn writes_and_reads_fail_alike() {
         (409, "<Error><Code>ConditionalRequestConflict</Code></Error>", Failure::Other),
         (409, "<Error><Code>SnapshotsPresent</Code></Error>", Failure::Refused),
         (400, "<Error><Code>BadDigest</Code></Error>", Failure::Other),
+        (400, r#"{"error":{"message":"Provided CRC32C doesn't match calculated CRC32C"}}"#, Failure::Other),
         (429, "", Failure::Throttled),
         (503, "", Failure::Throttled),
         (403, "<Error><Code>ExceedBucketQPSLimit</Code></Error>", Failure::Throttled),

@@ -170,7 +170,6 @@ async fn of_many_who_create_a_name_one_does(store: &Store) {
 }
 
 async fn a_large_object_is_whole(store: &Store) {
-    // Google's client sends it in two chunks.
     let bytes: Bytes = (0..9_000_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     assert_eq!(store.create("large", bytes.clone()).await.unwrap(), Created::Yes);
     assert!(store.get("large").await.unwrap() == bytes);

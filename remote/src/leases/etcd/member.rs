@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error, KvClient, LeaseClient, WatchClient};
+use etcd_client::{Channel, Client, ConnectOptions, Error, KvClient, LeaseClient, WatchClient};
 use tokio::sync::Mutex;
 
 use super::options::EtcdOptions;
@@ -38,18 +38,19 @@ struct Login {
 impl Member {
     /// The member at `endpoint`, which need not be running yet.
     pub(super) async fn at(endpoint: &str, options: &EtcdOptions) -> Result<Member, Failure> {
-        let mut connect = ConnectOptions::new()
-            .with_keep_alive(PING_EVERY, PING_WITHIN)
-            .with_keep_alive_while_idle(false)
-            .with_connect_timeout(ATTEMPT)
-            // A member without a leader ends its watches, and they go on at another one.
-            .with_require_leader(true);
-        if let Some(tls) = options.tls(endpoint).map_err(Failure::Refused)? {
-            connect = connect.with_tls(tls);
-        }
+        let channel = options
+            .endpoint(endpoint)
+            .map_err(Failure::Refused)?
+            .http2_keep_alive_interval(PING_EVERY)
+            .keep_alive_timeout(PING_WITHIN)
+            .keep_alive_while_idle(false)
+            .connect_timeout(ATTEMPT)
+            .connect_lazy();
         let user = options.login().map_err(Failure::Refused)?;
+        // A member without a leader ends its watches, and they go on at another one.
+        let connect = ConnectOptions::new().with_require_leader(true);
         // Nothing is sent yet, so an error is one of the settings.
-        let client = Client::connect([endpoint], Some(connect)).await;
+        let client = Client::from_channel(Channel::Tonic(channel), Some(connect)).await;
         let client = client.map_err(|error| Failure::Refused(Failure::of(&error).into_reason()))?;
         Ok(Member {
             kv: client.kv_client().max_decoding_message_size(ANSWER_BYTES_MAX),

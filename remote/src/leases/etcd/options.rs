@@ -2,9 +2,13 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use etcd_client::{Certificate, Identity, TlsOptions};
+use etcd_client::{Identity, TlsOptions};
+use tonic::transport::Endpoint;
 
+use super::request::Failure;
+use crate::tls::Verifier;
 use crate::{pem, redact};
 
 /// TLS and login for [`Etcd::connect_with`](super::Etcd::connect_with). TLS is used for `https://` endpoints.
@@ -49,35 +53,47 @@ impl EtcdOptions {
         }
     }
 
-    /// The TLS settings for an endpoint, if it has TLS. Without a scheme, a certificate file means TLS.
-    pub(super) fn tls(&self, endpoint: &str) -> Result<Option<TlsOptions>, String> {
-        let has_files = self.ca_file.is_some() || self.cert_file.is_some();
-        if endpoint.starts_with("http://") || !(endpoint.starts_with("https://") || has_files) {
-            return Ok(None);
-        }
-        let tls = match &self.ca_file {
-            Some(path) => {
-                TlsOptions::new().ca_certificate(Certificate::from_pem(read(path, pem::certificates)?))
+    /// The member at `url`, with its TLS settings. Without a scheme, a certificate file means TLS.
+    pub(super) fn endpoint(&self, url: &str) -> Result<Endpoint, String> {
+        let scheme = if self.ca_file.is_some() || self.cert_file.is_some() { "https" } else { "http" };
+        let (scheme, host) = url.split_once("://").unwrap_or((scheme, url));
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{host}")).ok();
+        match (scheme, endpoint) {
+            ("http", Some(endpoint)) => Ok(endpoint),
+            ("https", Some(endpoint)) => {
+                let verifier = Arc::new(self.verifier()?);
+                let secured = endpoint.tls_config_with_verifier(self.identity()?, verifier);
+                secured.map_err(|error| Failure::of(&error.into()).into_reason())
             }
-            None => TlsOptions::new().with_native_roots(),
-        };
+            _ => Err("an etcd endpoint must be http://host:port or https://host:port".to_owned()),
+        }
+    }
+
+    fn verifier(&self) -> Result<Verifier, String> {
+        let mut verifier = Verifier::default();
+        verifier.trust(match &self.ca_file {
+            Some(path) => pem::certificates(path).map_err(|reason| unreadable(path, &reason))?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        Ok(verifier)
+    }
+
+    fn identity(&self) -> Result<TlsOptions, String> {
         match (&self.cert_file, &self.key_file) {
-            (None, None) => Ok(Some(tls)),
+            (None, None) => Ok(TlsOptions::new()),
             (Some(cert), Some(key)) => {
-                Ok(Some(tls.identity(Identity::from_pem(
-                    read(cert, pem::certificates)?,
-                    read(key, pem::private_key)?,
-                ))))
+                let cert =
+                    pem::checked(cert, pem::certificates).map_err(|reason| unreadable(cert, &reason))?;
+                let key = pem::checked(key, pem::private_key).map_err(|reason| unreadable(key, &reason))?;
+                Ok(TlsOptions::new().identity(Identity::from_pem(cert, key)))
             }
             _ => Err("a client certificate needs its key: set both ETCDCTL_CERT and ETCDCTL_KEY".to_owned()),
         }
     }
 }
 
-/// The text of a PEM file that `parse` accepts.
-fn read<T>(path: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<String, String> {
-    pem::checked(path, parse)
-        .map_err(|reason| redact::text(&format!("cannot read {}: {reason}", path.display())))
+fn unreadable(path: &Path, reason: &str) -> String {
+    redact::text(&format!("cannot read {}: {reason}", path.display()))
 }
 
 impl fmt::Debug for EtcdOptions {

@@ -36,6 +36,8 @@ const NOT_FOUND: i32 = 5;
 const NO_SPACE: &str = "database space exceeded";
 const NO_SPACE_ADVICE: &str = "etcd has reached its quota and accepts no writes. Run `etcdctl compact`, \
     `etcdctl defrag` and `etcdctl alarm disarm`, and start etcd with --auto-compaction-retention=1h";
+/// A learner, which is a member that is still joining, refuses with a final code since etcd 3.6.
+const LEARNER: &str = "not supported for learner";
 const TLS_ADVICE: &str = "check ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY";
 
 /// Why there is no answer.
@@ -59,6 +61,9 @@ impl Failure {
             // The client's words for an answer without time to live.
             Error::LeaseKeepAliveError(reason) if reason == "lease not found" => Failure::NoLease,
             _ if says(error, &[NO_SPACE]) => Failure::Refused(format!("{NO_SPACE}: {NO_SPACE_ADVICE}")),
+            Error::GRpcStatus(status) if says(error, &[LEARNER]) => {
+                Failure::Silent(status.message().to_owned())
+            }
             Error::GRpcStatus(status) if FINAL.contains(&(status.code() as i32)) => {
                 Failure::Refused(status.message().to_owned())
             }
@@ -186,5 +191,19 @@ impl Members {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_learners_refusal_leaves_the_request_to_another_member() {
+        let of = |message| Failure::of(&Error::GRpcStatus(Status::failed_precondition(message)));
+        assert!(matches!(of("etcdserver: rpc not supported for learner"), Failure::Silent(_)));
+        assert!(matches!(of("etcdserver: lease already exists"), Failure::Refused(_)));
     }
 }

@@ -28,7 +28,7 @@ impl Parts {
 pub(super) fn endpoint_of(setting: &str, value: &str, scheme: &str) -> Result<String, String> {
     let value = value.trim().trim_end_matches('/');
     let endpoint = if value.contains("://") { value.to_owned() } else { format!("{scheme}://{value}") };
-    if is_endpoint(&endpoint) && endpoint.parse::<http::Uri>().is_ok() {
+    if is_endpoint(&endpoint) {
         Ok(endpoint)
     } else {
         Err(format!("{setting} must be http://host:port or https://host:port"))
@@ -73,12 +73,24 @@ pub(super) fn take_apart(scheme: &'static str, rest: &str) -> Result<Parts, Open
         }
         parameters.insert(name.to_owned(), value);
     }
-    Ok(Parts { bucket: decode(scheme, bucket)?, prefix, parameters })
+    let bucket = decode(scheme, bucket)?;
+    if bucket.contains(|c: char| !c.is_ascii_graphic() || "/\\?#@".contains(c)) {
+        return Err(place("the bucket's name contains a character that no store allows".to_owned()));
+    }
+    // Without an endpoint, these become a part of the host name.
+    for name in ["account", "region"].into_iter().filter(|_| !parameters.contains_key("endpoint")) {
+        if parameters.get(name).is_some_and(|value| value.contains(['/', '\\', '?', '#', '@'])) {
+            return Err(place(format!("the parameter {name} must be a name; give a URL as endpoint")));
+        }
+    }
+    Ok(Parts { bucket, prefix, parameters })
 }
 
 fn is_endpoint(value: &str) -> bool {
     let host = value.strip_prefix("http://").or_else(|| value.strip_prefix("https://"));
     host.is_some_and(|host| !host.is_empty() && !host.contains(['@', '?', '#', ';']))
+        && value.parse::<http::Uri>().is_ok()
+        && reqwest::Url::parse(value).is_ok()
 }
 
 #[cfg(test)]
@@ -100,12 +112,14 @@ mod tests {
                 .contains("unknown parameter \"regio\"; supported: endpoint, region, style")
         );
         assert!(refused("bucket?region=").contains("region needs exactly one value"));
-        for endpoint in ["host:9000", "HTTP://host:9000"] {
+        for endpoint in ["host:9000", "HTTP://host:9000", "http://host:port", "http://a%20b"] {
             assert!(
                 refused(&format!("bucket?endpoint={endpoint}"))
                     .contains("endpoint must be http://host:port or https://host:port")
             );
         }
+        assert!(refused("host%2F?style=virtual").contains("no store allows"));
+        assert!(refused("bucket?region=host/").contains("region must be a name"));
         assert!(refused("bucket/a b").contains("a prefix may contain only"));
     }
 

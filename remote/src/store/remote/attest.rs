@@ -1,9 +1,11 @@
-//! S3's server-side checksums, which make it unnecessary to read an upload back.
+//! The services' checksums, which make it unnecessary to read an upload back.
 //!
-//! Some S3-compatible servers store the checksum without verifying it. A server is therefore trusted only
-//! after it has rejected an upload with a wrong checksum.
+//! Google computes the CRC-32C of each object. Azure verifies the MD5 digest of an upload, and keeps the
+//! CRC-32C that came with it. Some S3-compatible servers store the checksum without verifying it. Such a
+//! server is therefore trusted only after it has rejected an upload with a wrong checksum.
 //!
-//! Source: Amazon S3 API, `x-amz-checksum-crc32c` of `PutObject` and `x-amz-checksum-mode` of `HeadObject`.
+//! Sources: Amazon S3 API, `x-amz-checksum-crc32c` of `PutObject` and `x-amz-checksum-mode` of `HeadObject`;
+//! Google Cloud Storage, `crc32c` of an object and `x-goog-hash`; Azure Blob Storage REST API, "Put Blob".
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -12,8 +14,14 @@ use http::header::{CONTENT_LENGTH, HeaderMap};
 use opendal::{Error, ErrorKind, Operator, Result};
 use tokio::sync::OnceCell;
 
-use super::requests::{delete, s3_url, send};
+use super::parts::{AZURE_VERSION, Dialect};
+use super::requests::{delete, google_name, s3_url, send, unexpected};
 
+/// The key of an object's CRC-32C in its custom metadata, and the headers that carry it on S3 and Azure.
+pub(super) const CHECKSUM_KEY: &str = "thalwegcrc32c";
+const S3_CHECKSUM: &str = "x-amz-meta-thalwegcrc32c";
+pub(super) const AZURE_CHECKSUM: &str = "x-ms-meta-thalwegcrc32c";
+/// The checksum that S3 verifies.
 const CHECKSUM: &str = "x-amz-checksum-crc32c";
 /// What a service is tried with. One name for all tries: a crash leaves one byte at most.
 const TRIAL: &str = "trial/checksum";
@@ -28,7 +36,32 @@ pub(super) struct Checksums {
 
 impl Checksums {
     /// See [`ObjectStore::attest`](crate::store::ObjectStore::attest).
-    pub(super) async fn of(&self, operator: &Operator, name: &str) -> Result<Option<(u64, u32)>> {
+    pub(super) async fn of(
+        &self,
+        operator: &Operator,
+        dialect: &Dialect,
+        name: &str,
+    ) -> Result<Option<(u64, u32)>> {
+        match dialect {
+            Dialect::S3 { has_checksums: false, .. } => Ok(None),
+            Dialect::S3 { .. } => self.of_s3(operator, name).await,
+            Dialect::Azure(blocks) => {
+                let request = Request::head(blocks.url(operator, name)).header("x-ms-version", AZURE_VERSION);
+                let response = send(operator, request, Bytes::new()).await?;
+                Ok(length(response.headers()).zip(stated_checksum(response.headers())))
+            }
+            Dialect::Google { bucket_url, .. } => {
+                let request = Request::get(format!("{bucket_url}/o/{}", google_name(operator, name)));
+                let response = send(operator, request, Bytes::new()).await?;
+                let object: serde_json::Value =
+                    serde_json::from_slice(response.body()).map_err(unexpected)?;
+                let bytes = object["size"].as_str().and_then(|size| size.parse().ok());
+                Ok(bytes.zip(object["crc32c"].as_str().and_then(decode_crc)))
+            }
+        }
+    }
+
+    async fn of_s3(&self, operator: &Operator, name: &str) -> Result<Option<(u64, u32)>> {
         if self.are_checked.get() == Some(&false) {
             return Ok(None);
         }
@@ -52,14 +85,34 @@ fn is_for_good(error: &Error) -> bool {
 
 /// Length and checksum, if both are there. That of an object in parts is one of checksums: `…==-3`.
 fn stated(headers: &HeaderMap) -> Option<(u64, u32)> {
-    let bytes = headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
-    let crc = BASE64_STANDARD.decode(headers.get(CHECKSUM)?).ok()?;
-    Some((bytes, u32::from_be_bytes(crc.try_into().ok()?)))
+    length(headers).zip(decode_crc(headers.get(CHECKSUM)?.to_str().ok()?))
+}
+
+fn length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// The CRC-32C that a response states for the whole object. Google's downloads lack the custom metadata.
+pub(super) fn stated_checksum(headers: &HeaderMap) -> Option<u32> {
+    if let Some(hex) = headers.get(S3_CHECKSUM).or_else(|| headers.get(AZURE_CHECKSUM)) {
+        return u32::from_str_radix(hex.to_str().ok()?, 16).ok();
+    }
+    let hashes = headers.get_all("x-goog-hash").iter().filter_map(|list| list.to_str().ok());
+    hashes.flat_map(|list| list.split(',')).find_map(|hash| decode_crc(hash.trim().strip_prefix("crc32c=")?))
+}
+
+/// A CRC as S3 and Google write it.
+pub(super) fn encode_crc(crc: u32) -> String {
+    BASE64_STANDARD.encode(crc.to_be_bytes())
+}
+
+fn decode_crc(text: &str) -> Option<u32> {
+    Some(u32::from_be_bytes(BASE64_STANDARD.decode(text).ok()?.try_into().ok()?))
 }
 
 async fn refuses_a_wrong_one(operator: &Operator) -> Result<bool> {
     let body = Bytes::from_static(b"?");
-    let wrong = BASE64_STANDARD.encode((!crc32c::crc32c(&body)).to_be_bytes());
+    let wrong = encode_crc(!crc32c::crc32c(&body));
     let request = Request::put(s3_url(operator, TRIAL).await?).header(CHECKSUM, wrong);
     let refuses = match send(operator, request, body).await {
         Err(error) if MISMATCHES.iter().any(|code| error.message().contains(code)) => true,

@@ -1,7 +1,7 @@
 //! S3: the endpoint, region and credentials, from the URL or from where the AWS CLI finds them.
 //!
-//! Source: AWS SDKs and Tools Reference Guide, "Service-specific endpoints" and "Dual-stack and FIPS
-//! endpoints".
+//! Sources: AWS SDKs and Tools Reference Guide, "Service-specific endpoints" and "Dual-stack and FIPS
+//! endpoints"; botocore's `partitions.json`.
 
 mod express;
 mod identity;
@@ -25,28 +25,51 @@ use super::client::Clients;
 use super::credentials::{Source, context, reason};
 use super::environment::Environment;
 use super::parts::Dialect;
+use super::services::Service;
 use super::transport::{Signing, Transport};
 use crate::store::Keys;
 
 /// The region of a store that has none: every such store takes it.
 const REGION: &str = "us-east-1";
+/// The domains of AWS's partitions, by the start of a region's name. The last is for all other regions.
+const DOMAINS: [(&str, &str); 7] = [
+    ("cn-", ".amazonaws.com.cn"),
+    ("eusc-", ".amazonaws.eu"),
+    ("us-iso-", ".c2s.ic.gov"),
+    ("us-isob-", ".sc2s.sgov.gov"),
+    ("eu-isoe-", ".cloud.adc-e.uk"),
+    ("us-isof-", ".csp.hci.ic.gov"),
+    ("", ".amazonaws.com"),
+];
+
+/// # Errors
+/// A parameter of the URL is invalid.
+pub(super) fn check(parts: &Parts) -> Result<(), String> {
+    let rule = match (parts.get("style"), parts.get("checksums")) {
+        (Some("virtual"), _) if parts.bucket.contains('.') => {
+            "a bucket with a dot in its name needs style=path"
+        }
+        (None | Some("path" | "virtual"), None | Some("true" | "false")) => {
+            return UploadHeaders::of(parts).map(drop);
+        }
+        (None | Some("path" | "virtual"), _) => "checksums must be true or false",
+        _ => "style must be path, or virtual to put the bucket in the host name",
+    };
+    Err(rule.to_owned())
+}
 
 /// With `keys`, the AWS configuration files and endpoint variables are not used.
 ///
 /// # Errors
-/// What is missing or invalid in the URL or the environment.
-pub(super) fn open(
-    parts: &Parts,
-    keys: Option<&Keys>,
-    env: &Environment,
-) -> Result<(S3, Dialect, Transport<aws::Credential>), String> {
+/// What is missing or invalid in the environment.
+pub(super) fn open(parts: &Parts, keys: Option<&Keys>, env: &Environment) -> Result<Service, String> {
     let profiles = if keys.is_some() { Profiles::default() } else { Profiles::load(env)? };
     let named = env.any(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
     let settings = Settings { env, profile: profiles.profile(named.unwrap_or("default")) };
     let Location { endpoint, region, is_virtual } = settings.locate(parts, keys.is_none())?;
     let ca_bundle = env.first(&["AWS_CA_BUNDLE"]);
     let ca_bundle = ca_bundle.or_else(|| Some(("ca_bundle", settings.profile.get("ca_bundle")?)));
-    let needs_tls = endpoint.as_ref().is_none_or(|endpoint| endpoint.starts_with("https://"));
+    let needs_tls = endpoint.starts_with("https://");
     let clients = Clients::new(env, ca_bundle, needs_tls)?;
     let context = context(env, Sts { clients: clients.clone(), endpoint: settings.endpoint("sts")? });
     let source = match keys {
@@ -56,7 +79,10 @@ pub(super) fn open(
         None => Selector { env, region: &region }.select(settings.profile, named.is_some())?,
     };
     let keys = Cache::new(source, context.clone());
-    let signing = if is_directory_bucket(&parts.bucket, endpoint.as_deref()) {
+    let has_only_failed = keys.has_only_failed();
+    let is_express = parts.bucket.ends_with("--x-s3");
+    // On AWS, such a bucket takes only session credentials.
+    let signing = if is_express && is_aws(&endpoint) {
         let sessions = Sessions { bucket: parts.bucket.clone(), region: region.clone(), keys };
         let sessions = Cache::new(Source::new("an S3 Express session", sessions), context);
         Signing::new(aws::RequestSigner::new("s3express", &region), sessions)
@@ -65,23 +91,21 @@ pub(super) fn open(
     };
     let service = S3::default().bucket(&parts.bucket).root(&parts.prefix);
     let mut service = service.region(&region).disable_config_load().skip_signature();
-    let has_checksums = settings.has_checksums(parts)?;
+    let has_checksums = settings.has_checksums(parts);
     if has_checksums {
         // The service checks what it was sent before it keeps it.
         service = service.checksum_algorithm("crc32c");
     }
-    if let Some(endpoint) = &endpoint {
-        service = service.endpoint(endpoint);
-    }
-    if is_virtual {
-        service = service.enable_virtual_host_style();
-    }
+    service = if is_virtual {
+        service.endpoint(&endpoint).enable_virtual_host_style()
+    } else {
+        // opendal removes `BUCKET.` after `//`, which would select another host. An empty user name prevents
+        // that, and is dropped when opendal parses the URL.
+        service.endpoint(&endpoint.replacen("//", "//@", 1))
+    };
     let transport = Transport::new(clients, Some(signing)).with_headers(UploadHeaders::of(parts)?);
-    Ok((
-        service,
-        Dialect::S3 { has_checksums, lists_folders: parts.bucket.ends_with("--x-s3").into() },
-        transport,
-    ))
+    let dialect = Dialect::S3 { has_checksums, lists_folders: is_express.into() };
+    Service::new(service, dialect, transport, has_only_failed)
 }
 
 impl Expiring for aws::Credential {
@@ -96,18 +120,14 @@ impl Expiring for aws::Credential {
     }
 }
 
-/// Whether the bucket is in S3 Express, which takes session credentials.
-fn is_directory_bucket(bucket: &str, endpoint: Option<&str>) -> bool {
-    let is_aws =
-        |endpoint: &str| [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|s| endpoint.ends_with(s));
-    bucket.ends_with("--x-s3") && endpoint.is_none_or(is_aws)
+fn is_aws(host: &str) -> bool {
+    DOMAINS.iter().any(|(_, domain)| host.ends_with(domain))
 }
 
 /// Where a bucket is.
 #[derive(Debug, PartialEq, Eq)]
 struct Location {
-    /// None for the usual endpoint of the region.
-    endpoint: Option<String>,
+    endpoint: String,
     region: String,
     /// Whether the bucket is a part of the host name.
     is_virtual: bool,
@@ -127,14 +147,12 @@ impl Settings<'_> {
     }
 
     /// Whether requests carry the `x-amz-checksum-*` headers, which some S3-compatible stores reject.
-    fn has_checksums(&self, parts: &Parts) -> Result<bool, String> {
+    fn has_checksums(&self, parts: &Parts) -> bool {
         let configured = self.env.get("AWS_REQUEST_CHECKSUM_CALCULATION");
         let configured = configured.or_else(|| self.profile.get("request_checksum_calculation"));
         match parts.get("checksums") {
-            Some("true") => Ok(true),
-            Some("false") => Ok(false),
-            Some(_) => Err("checksums must be true or false".to_owned()),
-            None => Ok(!configured.is_some_and(|value| value.eq_ignore_ascii_case("when_required"))),
+            Some(value) => value == "true",
+            None => !configured.is_some_and(|value| value.eq_ignore_ascii_case("when_required")),
         }
     }
 
@@ -161,22 +179,21 @@ impl Settings<'_> {
         let region = region.or_else(|| self.profile.get("region")).or(endpoint.as_ref().map(|_| REGION));
         let region = region.ok_or("the region is missing: add ?region=NAME, or set AWS_REGION")?.to_owned();
         let is_fips = endpoint.is_none() && self.is_true("use_fips_endpoint");
+        let endpoint = endpoint.unwrap_or_else(|| {
+            let fips = if is_fips { "-fips" } else { "" };
+            let dual_stack = if self.is_true("use_dualstack_endpoint") { ".dualstack" } else { "" };
+            let domain =
+                DOMAINS.iter().find(|(start, _)| region.starts_with(start)).map_or("", |found| found.1);
+            format!("https://s3{fips}{dual_stack}.{region}{domain}")
+        });
+        // Consoles show a bucket's own address, such as `https://BUCKET.s3.REGION.amazonaws.com`.
+        let names_bucket =
+            ["s3.", "s3-"].iter().any(|s3| endpoint.contains(&format!("//{}.{s3}", parts.bucket)));
         let is_virtual = match parts.get("style") {
-            Some("path") => false,
-            Some("virtual") => true,
-            Some(_) => {
-                return Err("style must be path, or virtual to put the bucket in the host name".to_owned());
-            }
+            Some(style) => style == "virtual",
             // FIPS endpoints do not support path style.
-            None => is_fips || self.profile.s3("addressing_style") == Some("virtual"),
+            None => is_fips || names_bucket || self.profile.s3("addressing_style") == Some("virtual"),
         };
-        let (is_dual_stack, is_china) = (self.is_true("use_dualstack_endpoint"), region.starts_with("cn-"));
-        if endpoint.is_none() && (is_fips || is_dual_stack || is_china) {
-            let part = |is_set, text| if is_set { text } else { "" };
-            let (fips, dual_stack) = (part(is_fips, "-fips"), part(is_dual_stack, ".dualstack"));
-            let china = part(is_china, ".cn");
-            endpoint = Some(format!("https://s3{fips}{dual_stack}.{region}.amazonaws.com{china}"));
-        }
         Ok(Location { endpoint, region, is_virtual })
     }
 }
@@ -190,7 +207,7 @@ struct Sts<H> {
 
 impl<H: HttpSend> HttpSend for Sts<H> {
     async fn http_send(&self, mut request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
-        let is_for_sts = |host: &str| host.starts_with("sts.") && host.contains(".amazonaws.com");
+        let is_for_sts = |host: &str| host.starts_with("sts.") && is_aws(host);
         if !request.uri().host().is_some_and(is_for_sts) {
             return self.clients.http_send(request).await;
         }

@@ -1,6 +1,8 @@
 //! Azure Blob Storage: the account, endpoint and credentials, from the URL or from the variables of the Azure
 //! CLI and SDKs.
 
+mod app_service;
+
 use std::sync::OnceLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -13,12 +15,14 @@ use reqsign_azure_storage::{self as azure, Credential, StaticCredentialProvider}
 use reqsign_core::time::Timestamp;
 use reqsign_core::{Context, Error, ProvideCredential};
 
+use self::app_service::{AppService, IDENTITIES};
 use super::address::{Parts, endpoint_of};
 use super::cache::{Cache, Expiring};
 use super::client::Clients;
 use super::credentials::{Source, context, reason};
 use super::environment::Environment;
 use super::parts::{AzureBlocks, Dialect};
+use super::services::Service;
 use super::transport::{Signing, Transport};
 use crate::store::Keys;
 
@@ -29,19 +33,16 @@ const SAS_TOKEN: &str = "AZURE_STORAGE_SAS_TOKEN";
 const BEARER_TOKEN: &str = "AZURE_STORAGE_BEARER_TOKEN";
 
 /// # Errors
-/// What is missing or invalid in the URL or the environment.
-pub(super) fn open(
-    parts: &Parts,
-    keys: Option<&Keys>,
-    env: &Environment,
-) -> Result<(Azblob, Dialect, Transport<Credential>), String> {
+/// What is missing or invalid in the environment.
+pub(super) fn open(parts: &Parts, keys: Option<&Keys>, env: &Environment) -> Result<Service, String> {
     let (endpoint, source) = locate(parts, keys, env)?;
     let clients = Clients::new(env, None, endpoint.starts_with("https://"))?;
-    let signing =
-        Signing::new(azure::RequestSigner::new(), Cache::new(source, context(env, clients.clone())));
+    let cache = Cache::new(source, context(env, clients.clone()));
+    let has_only_failed = cache.has_only_failed();
+    let signing = Signing::new(azure::RequestSigner::new(), cache);
     let service = Azblob::default().container(&parts.bucket).root(&parts.prefix).endpoint(&endpoint);
     let dialect = Dialect::Azure(AzureBlocks { container_url: format!("{endpoint}/{}", parts.bucket) });
-    Ok((service.skip_signature(), dialect, Transport::new(clients, Some(signing))))
+    Service::new(service.skip_signature(), dialect, Transport::new(clients, Some(signing)), has_only_failed)
 }
 
 impl Expiring for Credential {
@@ -153,13 +154,14 @@ fn identity(env: &Environment) -> Result<Source<Credential>, String> {
     if let Some((name, _)) = env.first(&connections).filter(|_| env.get("SYSTEM_OIDCREQUESTURI").is_some()) {
         return Ok(Source::new(name, azure::AzurePipelinesCredentialProvider::new()));
     }
-    let named = ["AZURE_CLIENT_ID", "AZURE_OBJECT_ID", "AZURE_MSI_RESOURCE_ID", "AZURE_MSI_RES_ID"];
-    Ok(match env.first(&named) {
-        Some((name, _)) => Source::of_machine(
-            &format!("the managed identity in {name}"),
-            azure::ImdsCredentialProvider::new(),
-        ),
-        None => Source::of_machine("this machine (no other source is configured)", Ambient::default()),
+    if let Some(provider) = AppService::of(env) {
+        return Ok(Source::new("the managed identity at IDENTITY_ENDPOINT", provider));
+    }
+    Ok(match env.first(&IDENTITIES.map(|(variable, _)| variable)) {
+        Some((name, _)) => {
+            Source::new(&format!("the managed identity in {name}"), azure::ImdsCredentialProvider::new())
+        }
+        None => Source::new("this machine (no other source is configured)", Ambient::default()),
     })
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::credentials::{Source, is_retryable, transient};
+use super::credentials::Source;
 use super::one_line;
 use crate::throttle::LogThrottle;
 
@@ -39,6 +39,9 @@ pub(super) trait Expiring: SigningCredential {
     /// Whether the store would see no difference.
     fn is_same(&self, other: &Self) -> bool;
 }
+
+/// See [`Cache::has_only_failed`].
+pub(super) type HasOnlyFailed = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The credentials of one store. Dropping it ends their renewal.
 pub(super) struct Cache<K> {
@@ -85,6 +88,12 @@ impl<K: Expiring> Cache<K> {
         &self.shared.context
     }
 
+    /// A check of whether the source has been tried, and has failed every time.
+    pub(super) fn has_only_failed(&self) -> HasOnlyFailed {
+        let state = self.shared.state.subscribe();
+        Box::new(move || matches!(*state.borrow(), State { held: None, failure: Some(_), .. }))
+    }
+
     /// Valid credentials. It waits only if there are none.
     ///
     /// # Errors
@@ -102,8 +111,8 @@ impl<K: Expiring> Cache<K> {
         let _ = timeout(FETCH_TIMEOUT + 2 * FAILURE_PAUSE, state.changed()).await;
         let state = state.borrow();
         state.valid().ok_or_else(|| match &state.failure {
-            Some(error) => Error::new(error.kind(), error.to_string()).set_retryable(is_retryable(error)),
-            None => self.shared.source.failure(&transient("it has not responded")),
+            Some(error) => Error::new(error.kind(), error.to_string()),
+            None => self.shared.source.failure(&Error::unexpected("it has not responded")),
         })
     }
 
@@ -198,11 +207,11 @@ impl<K: Expiring> Shared<K> {
     async fn fetch(&self) -> Result<(Arc<K>, Option<Instant>)> {
         let failed = |error| self.source.failure(&error);
         let fetched = timeout(FETCH_TIMEOUT, self.source.fetch(&self.context)).await;
-        let late = |_| failed(transient(format!("timed out after {} s", FETCH_TIMEOUT.as_secs())));
+        let late = |_| failed(Error::unexpected(format!("timed out after {} s", FETCH_TIMEOUT.as_secs())));
         let mut credentials = fetched.map_err(late)??;
         let expiry = credentials.take_expiry().map(|expiry| {
             let lifetime = expiry.as_system_time().duration_since(SystemTime::now());
-            lifetime.map_err(|_| failed(transient(format!("its credentials expired at {expiry}"))))
+            lifetime.map_err(|_| failed(Error::unexpected(format!("its credentials expired at {expiry}"))))
         });
         let expiry = expiry.transpose()?.map(|lifetime| Instant::now() + lifetime);
         if !credentials.is_valid() {

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, ClientBuilder, NoProxy, Proxy, redirect, retry};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::{ClientConfig, RootCertStore};
 
 use super::environment::Environment;
 use crate::names::{Names, system_lookup};
 use crate::pem;
+use crate::tls::Verifier;
 
 /// Longest wait for a connection. A name lookup goes on beyond it, and serves the caller's next attempt. The
 /// caller has its own timeout for the whole request.
@@ -40,12 +39,8 @@ impl Clients {
         ca_bundle: Option<(&str, &str)>,
         needs_tls: bool,
     ) -> Result<Clients, String> {
-        let roots = roots(env, ca_bundle.or_else(|| env.first(&CA_BUNDLES)), needs_tls)?;
-        let tls = ClientConfig::builder_with_provider(Arc::new(provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let verifier = verifier(env, ca_bundle.or_else(|| env.first(&CA_BUNDLES)), needs_tls)?;
+        let tls = verifier.into_config().with_no_client_auth();
         let resolver = Arc::new(Resolver::default());
         let builder = |timeout| {
             // A signed request is not valid elsewhere, and retries are counted by the caller.
@@ -72,30 +67,23 @@ impl Resolve for Resolver {
     }
 }
 
-/// The cryptography below TLS, by name: another part of the program may bring a second one.
-#[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
-fn provider() -> CryptoProvider {
-    ring::default_provider()
-}
-
-/// The system's CA certificates, and those of the bundle.
-fn roots(env: &Environment, bundle: Option<(&str, &str)>, needs_tls: bool) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+/// Trusts the system's CA certificates, and those of the bundle.
+fn verifier(env: &Environment, bundle: Option<(&str, &str)>, needs_tls: bool) -> Result<Verifier, String> {
+    let mut verifier = Verifier::default();
+    let has_system_roots = verifier.trust(rustls_native_certs::load_native_certs().certs) > 0;
     if let Some((setting, path)) = bundle {
         let file = env.path(path).unwrap_or_else(|| path.into());
-        let problem = match pem::certificates(&file).map(|found| roots.add_parsable_certificates(found)) {
-            Ok((0, _)) => Some("it contains no valid certificate".to_owned()),
+        let problem = match pem::certificates(&file).map(|found| verifier.trust(found)) {
+            Ok(0) => Some("it contains no valid certificate".to_owned()),
             read => read.err(),
         };
         if let Some(problem) = problem.filter(|_| needs_tls) {
             return Err(format!("cannot load CA certificates from {setting}={path}: {problem}"));
         }
-    }
-    if needs_tls && roots.is_empty() {
+    } else if needs_tls && !has_system_roots {
         return Err("no CA certificates found: install ca-certificates, or set SSL_CERT_FILE".to_owned());
     }
-    Ok(roots)
+    Ok(verifier)
 }
 
 /// The proxies, in order of precedence. A variable in lower case wins, as in curl and Python.
@@ -150,5 +138,9 @@ pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
 /// Why a request got no response. The query is left out, because it may hold a token.
 pub(super) fn describe(error: reqwest::Error) -> String {
     let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization()));
-    origin.unwrap_or_default() + &with_causes(&error.without_url())
+    let reason = origin.unwrap_or_default() + &with_causes(&error.without_url());
+    reason.replace(
+        "Other(OtherError(CaUsedAsEndEntity))",
+        "it is self-signed or a CA's, and not in the CA bundle",
+    )
 }

@@ -1,8 +1,9 @@
 //! The one source that a store's credentials come from.
 //!
 //! reqsign's default chains skip a source that fails and go on with the next one, which hides the reason and
-//! may sign as another identity. Here the source is selected once, when the store is opened, from what is
-//! configured. Its failures are the failures of the requests. `cache.rs` decides when it is asked.
+//! may sign as another identity. Here one source is selected from what is configured, and `cache.rs` decides
+//! when it is asked. Its failures are the failures of the requests. All of them count as transient, because
+//! neither reqsign nor the token services reliably tell an outage from a refusal.
 
 use std::fmt;
 
@@ -19,23 +20,17 @@ use super::environment::Environment;
 pub(super) struct Source<K> {
     name: String,
     provider: Box<dyn ProvideCredentialDyn<Credential = K>>,
-    always_retry: bool,
     is_file: bool,
 }
 
 impl<K: Send + Sync + Unpin + 'static> Source<K> {
     pub(super) fn new(name: impl Into<String>, provider: impl ProvideCredential<Credential = K>) -> Self {
-        Source { name: name.into(), provider: Box::new(provider), always_retry: false, is_file: false }
+        Source { name: name.into(), provider: Box::new(provider), is_file: false }
     }
 
     /// Keys in a file, which may be replaced at any time and is cheap to read.
     pub(super) fn of_file(name: &str, provider: impl ProvideCredential<Credential = K>) -> Self {
         Source { is_file: true, ..Source::new(name, provider) }
-    }
-
-    /// A metadata service. Any of its failures may be transient, for example while the machine boots.
-    pub(super) fn of_machine(name: &str, provider: impl ProvideCredential<Credential = K>) -> Self {
-        Source { always_retry: true, ..Source::new(name, provider) }
     }
 
     #[cfg(test)]
@@ -55,11 +50,7 @@ impl<K: Send + Sync + Unpin + 'static> Source<K> {
 
     /// The error with the name of this source.
     pub(super) fn failure(&self, error: &Error) -> Error {
-        let message = format!("cannot get credentials from {}: {}", self.name, reason(error));
-        // STS refuses a token that is overdue for renewal. That is as transient as when the store does.
-        let is_expired = error.context().iter().any(|detail| detail.starts_with("error_code: ExpiredToken"));
-        let is_transient = self.always_retry || is_expired || is_retryable(error);
-        Error::new(error.kind(), message).set_retryable(is_transient)
+        Error::new(error.kind(), format!("cannot get credentials from {}: {}", self.name, reason(error)))
     }
 }
 
@@ -75,17 +66,6 @@ impl<K: Send + Sync + Unpin + 'static> ProvideCredential for Source<K> {
     async fn provide_credential(&self, context: &Context) -> Result<Option<K>> {
         self.fetch(context).await.map(Some)
     }
-}
-
-pub(super) fn transient(message: impl Into<String>) -> Error {
-    Error::unexpected(message).set_retryable(true)
-}
-
-/// Whether the error or one of its causes is transient.
-pub(super) fn is_retryable(error: &Error) -> bool {
-    let first: &(dyn std::error::Error + 'static) = error;
-    let mut causes = std::iter::successors(Some(first), |cause| cause.source());
-    causes.any(|cause| cause.downcast_ref::<Error>().is_some_and(Error::is_retryable))
 }
 
 /// The message of an error with its causes and its details, such as the HTTP status.
@@ -109,7 +89,7 @@ impl HttpSend for Clients {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         // Metadata services use plain HTTP, and token services on the internet never do.
         let client = if request.uri().scheme_str() == Some("http") { &self.direct } else { &self.proxied };
-        let failed = |error| transient(describe(error));
+        let failed = |error| Error::unexpected(describe(error));
         let response = client.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
         let mut head = Response::new(());
         (*head.status_mut(), *head.headers_mut()) = (response.status(), response.headers().clone());

@@ -7,45 +7,43 @@ use bytes::Bytes;
 use http::{Request, Response};
 use opendal::services::Gcs;
 use reqsign_core::time::Timestamp;
-use reqsign_core::{Context, HttpSend, ProvideCredential};
+use reqsign_core::{Context, Error, HttpSend, ProvideCredential};
 use reqsign_google::{self as google, Credential};
 
 use super::address::{Parts, endpoint_of};
 use super::cache::{Cache, Expiring};
 use super::client::Clients;
-use super::credentials::{Source, context, reason, transient};
+use super::credentials::{Source, context, reason};
 use super::environment::Environment;
 use super::parts::Dialect;
+use super::services::Service;
 use super::transport::{Signing, Transport};
 use crate::store::Keys;
 
 const ENDPOINT: &str = "https://storage.googleapis.com";
 const SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
+pub(super) const NEEDS_KEY_FILE: &str =
+    "Google Cloud Storage needs a key file: set GOOGLE_APPLICATION_CREDENTIALS to its path";
 
 /// # Errors
-/// What is missing or invalid in the URL or the environment.
-pub(super) fn open(
-    parts: &Parts,
-    keys: Option<&Keys>,
-    env: &Environment,
-) -> Result<(Gcs, Dialect, Transport<Credential>), String> {
-    if keys.is_some() {
-        return Err("Google Cloud Storage needs a key file: set GOOGLE_APPLICATION_CREDENTIALS to its path"
-            .to_owned());
-    }
+/// What is missing or invalid in the environment.
+pub(super) fn open(parts: &Parts, _: Option<&Keys>, env: &Environment) -> Result<Service, String> {
     let endpoint = endpoint(parts, env)?;
     let has_tls = endpoint.starts_with("https://");
     let clients = Clients::new(env, env.first(&["CLOUDSDK_CORE_CUSTOM_CA_CERTS_FILE"]), has_tls)?;
     // An endpoint without TLS is an emulator. A token sent there could be read on the way.
-    let signing = if has_tls {
-        let credentials = Cache::new(source(env)?, context(env, clients.clone()));
-        Some(Signing::new(google::RequestSigner::new("storage"), credentials))
-    } else {
-        None
+    let source = has_tls.then(|| source(env)).transpose()?;
+    let cache = source.map(|source| Cache::new(source, context(env, clients.clone())));
+    let has_only_failed = match &cache {
+        Some(cache) => cache.has_only_failed(),
+        None => Box::new(|| false),
     };
+    let signing = cache.map(|cache| Signing::new(google::RequestSigner::new("storage"), cache));
     let service = Gcs::default().bucket(&parts.bucket).root(&parts.prefix).endpoint(&endpoint);
-    let dialect = Dialect::Google { bucket_url: format!("{endpoint}/storage/v1/b/{}", parts.bucket) };
-    Ok((service.skip_signature(), dialect, Transport::new(clients, signing)))
+    let [bucket_url, upload_url] =
+        ["", "/upload"].map(|api| format!("{endpoint}{api}/storage/v1/b/{}", parts.bucket));
+    let dialect = Dialect::Google { bucket_url, upload_url };
+    Service::new(service.skip_signature(), dialect, Transport::new(clients, signing), has_only_failed)
 }
 
 impl Expiring for Credential {
@@ -99,7 +97,7 @@ fn source(env: &Environment) -> Result<Source<Credential>, String> {
         return Err("no Google credentials found: set GOOGLE_APPLICATION_CREDENTIALS".to_owned());
     }
     let provider = google::VmMetadataCredentialProvider::new().with_scope(SCOPE);
-    Ok(Source::of_machine("the Compute Engine metadata server (no other source is configured)", provider))
+    Ok(Source::new("the Compute Engine metadata server (no other source is configured)", provider))
 }
 
 /// The path of a credentials file. A service account's key is exchanged for a token here: the signer would
@@ -120,7 +118,7 @@ impl ProvideCredential for KeyFile {
         let http = RecordingHttp { context: context.clone(), failure: failure.clone() };
         let exchange = google::ServiceAccountTokenCredentialProvider::new(account).with_scope(SCOPE);
         let token = exchange.provide_credential(&context.clone().with_http_send(http)).await;
-        token.map_err(|error| failure.get().map_or(error, transient))
+        token.map_err(|error| failure.get().map_or(error, Error::unexpected))
     }
 }
 
@@ -154,7 +152,7 @@ mod tests {
     impl HttpSend for Tokens {
         async fn http_send(&self, _: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
             let token = Response::new(Bytes::from(r#"{"access_token":"issued","expires_in":3600}"#));
-            self.is_up.then_some(token).ok_or_else(|| transient("the proxy is down"))
+            self.is_up.then_some(token).ok_or_else(|| Error::unexpected("the proxy is down"))
         }
     }
 
@@ -174,6 +172,6 @@ mod tests {
         assert!(fetched.service_account.is_none() && fetched.take_expiry().is_some());
         assert_eq!(fetched.token.unwrap().access_token, "issued");
         let error = source.fetch(&context(&env, Tokens { is_up: false })).await.unwrap_err();
-        assert!(error.is_retryable() && error.to_string().contains("the proxy is down"), "{error}");
+        assert!(error.to_string().contains("the proxy is down"), "{error}");
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn page(
             let url = format!("{}?restype=container&comp=list&{query}", blocks.container_url);
             of_azure(&get(Request::get(url).header("x-ms-version", AZURE_VERSION)).await?)?
         }
-        Dialect::Google { bucket_url } => {
+        Dialect::Google { bucket_url, .. } => {
             let start = start.map(|start| format!("&startOffset={start}")).unwrap_or_default();
             let url = format!("{bucket_url}/o?{}{start}", query(prefix, "maxResults", "pageToken"));
             of_google(&get(Request::get(url)).await?)?

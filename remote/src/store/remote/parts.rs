@@ -7,11 +7,13 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use http::request::Builder;
 use http::{Request, Response};
 use opendal::ErrorKind::{ConditionNotMatch, NotFound, RateLimited, Unsupported};
-use opendal::raw::format_content_md5_iter;
+use opendal::raw::{format_content_md5_iter, percent_encode_path};
 use opendal::{Operator, Result};
 use quick_xml::escape::escape;
+use reqsign_core::hash::hex_sha256;
 use serde::Deserialize;
 use thalweg_io::priority::stretches;
 
@@ -34,7 +36,13 @@ pub(super) enum Dialect {
     /// Takes parts as objects: see [`compose`].
     Google {
         bucket_url: String,
+        upload_url: String,
     },
+}
+
+/// Adds the MD5 digest of the body, which S3 and Azure verify.
+pub(super) fn with_md5(request: Builder, body: &[u8]) -> Builder {
+    request.header("content-md5", format_content_md5_iter(stretches(body)))
 }
 
 /// S3's multipart uploads.
@@ -60,10 +68,15 @@ struct Uploads {
 }
 
 impl S3Uploads {
-    pub(super) async fn step(operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
+    pub(super) async fn step(
+        operator: &Operator,
+        is_express: bool,
+        name: &str,
+        step: Multipart<'_>,
+    ) -> Result<String> {
         let url = &s3_url(operator, name).await?;
         let upload = |id: &str| format!("{url}?uploadId={}", encode(id));
-        let ask = |request, body| send(operator, request, body);
+        let ask = |request, body: Bytes| send(operator, request, body);
         match step {
             Multipart::Begin => {
                 let answer = ask(Request::post(format!("{url}?uploads")), Bytes::new()).await?;
@@ -71,10 +84,13 @@ impl S3Uploads {
             }
             Multipart::Part { id, number, bytes } => {
                 let request = Request::put(format!("{}&partNumber={number}", upload(id)));
-                // The service checks it, and a bucket with Object Lock takes no part without.
-                let answer =
-                    ask(request.header("content-md5", format_content_md5_iter(stretches(&bytes))), bytes)
-                        .await?;
+                // The service verifies either digest. Object Lock requires MD5, and S3 Express refuses it.
+                let request = if is_express {
+                    request.header("x-amz-content-sha256", hex_sha256(&bytes))
+                } else {
+                    with_md5(request, &bytes)
+                };
+                let answer = ask(request, bytes).await?;
                 let tag = answer.headers().get(ETAG).and_then(|tag| tag.to_str().ok());
                 return tag.map(str::to_owned).ok_or_else(|| unexpected("a part has no ETag"));
             }
@@ -144,8 +160,12 @@ pub(super) struct AzureBlocks {
 }
 
 impl AzureBlocks {
+    pub(super) fn url(&self, operator: &Operator, name: &str) -> String {
+        format!("{}{}", self.container_url, percent_encode_path(&format!("{}{name}", operator.info().root())))
+    }
+
     pub(super) async fn step(&self, operator: &Operator, name: &str, step: Multipart<'_>) -> Result<String> {
-        let url = format!("{}{}{name}", self.container_url, operator.info().root());
+        let url = self.url(operator, name);
         let put = |query: &str| Request::put(format!("{url}?{query}")).header("x-ms-version", AZURE_VERSION);
         let latest = |block: &String| format!("<Latest>{}</Latest>", escape(block));
         let commit = |blocks: String| async move {
@@ -153,14 +173,14 @@ impl AzureBlocks {
                 put("comp=blocklist").header(IF_NONE_MATCH, "*"),
                 format!("<BlockList>{blocks}</BlockList>"),
             );
-            unless(&[ConditionNotMatch], send(operator, request, body.into()).await)
+            unless(&[ConditionNotMatch], send(operator, request, body).await)
         };
         match step {
             Multipart::Begin => return Ok(new_id()),
             Multipart::Part { id, number, bytes } => {
                 // Base64, as any 40 digits are.
                 let block = format!("{id}{number:08x}");
-                send(operator, put(&format!("comp=block&blockid={block}")), bytes).await?;
+                send(operator, with_md5(put(&format!("comp=block&blockid={block}")), &bytes), bytes).await?;
                 return Ok(block);
             }
             Multipart::Complete { receipts, .. } => {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::Response;
 use http::header::CONTENT_LENGTH;
 use http::request::Builder;
-use opendal::{Error, ErrorKind, Operator, Result};
+use opendal::{Buffer, Error, ErrorKind, Operator, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
@@ -34,18 +34,23 @@ pub(super) async fn s3_bucket_url(operator: &Operator) -> Result<String> {
     Ok(url.rsplitn(slashes + 1, '/').last().unwrap_or_default().to_owned())
 }
 
+/// The full name of an object, escaped for a URL of Google's.
+pub(super) fn google_name(operator: &Operator, name: &str) -> String {
+    encode(&format!("{}{name}", operator.info().root().trim_start_matches('/')))
+}
+
 /// Sends a request. The transport signs it and classifies the response.
 ///
 /// # Errors
 /// Any response but a success.
-pub(super) async fn send(operator: &Operator, request: Builder, body: Bytes) -> Result<Response<Bytes>> {
-    let request = request.header(CONTENT_LENGTH, body.len()).body(body.into()).map_err(unexpected)?;
-    let response = operator.context().http_transport().send(request).await?;
-    // The transport lets Google's 308 through, which only opendal's resumable upload expects.
-    match response.status() {
-        status if status.is_success() => Ok(response.map(|body| body.to_bytes())),
-        status => Err(unexpected(status)),
-    }
+pub(super) async fn send(
+    operator: &Operator,
+    request: Builder,
+    body: impl Into<Buffer>,
+) -> Result<Response<Bytes>> {
+    let body = body.into();
+    let request = request.header(CONTENT_LENGTH, body.len()).body(body).map_err(unexpected)?;
+    Ok(operator.context().http_transport().send(request).await?.map(|body| body.to_bytes()))
 }
 
 /// Deletes an object, if it exists.

@@ -1,12 +1,11 @@
 //! What a store's HTTP response means. The transport passes every response of every operation through
-//! [`error_of`], so opendal sees only successes, and the progress of Google's resumable uploads.
+//! [`error_of`], so opendal sees only successes.
 //!
 //! Sources: Amazon S3 API, "Error responses"; Azure Storage REST API, "Common REST API error codes"; Google
 //! Cloud Storage JSON API, "HTTP status and error codes".
 
 use bytes::Bytes;
-use http::header::{LOCATION, RANGE};
-use http::{Method, Response, StatusCode};
+use http::{Method, Response};
 use opendal::{Error, ErrorKind};
 use serde::Deserialize;
 
@@ -119,11 +118,6 @@ pub(super) fn error_of(method: &Method, response: &Response<Bytes>) -> Option<Er
     if method == Method::GET && status.is_success() {
         return None;
     }
-    // Google acknowledges a chunk of a resumable upload this way. An object over 8 MiB has several chunks.
-    let has = |header| response.headers().contains_key(header);
-    if method == Method::PUT && status == StatusCode::PERMANENT_REDIRECT && has(RANGE) && !has(LOCATION) {
-        return None;
-    }
     let body = ErrorBody::of(response);
     let (kind, is_transient) = match (status.as_u16(), body.code.as_str()) {
         // With a code it is a failure: S3 responds 200 before it assembles parts.
@@ -147,10 +141,10 @@ pub(super) fn error_of(method: &Method, response: &Response<Bytes>) -> Option<Er
         (429 | 503, _) => THROTTLED,
         // The store lacks a feature, such as conditional create.
         (501, _) => (ErrorKind::Unsupported, false),
-        // Google has lost the session of a resumable upload. The retry starts a new one.
-        (410, _) if method == Method::PUT || method == Method::POST => TRANSIENT,
         (200..300 | 408 | 409 | 499.., _) => TRANSIENT,
         (_, code) if TRANSIENT_CODES.contains(&code) => TRANSIENT,
+        // Google has no code for an upload that was corrupted in transit.
+        (400, _) if body.message.contains("calculated CRC32C") => TRANSIENT,
         _ => (ErrorKind::Unexpected, false),
     };
     let error = Error::new(kind, describe(response, &body));
@@ -193,19 +187,6 @@ mod tests {
         assert_eq!(failure(400, "<Error><Code>InvalidPart</Code></Error>"), Some(Failure::NotFound));
         assert_eq!(failure(400, "<Error><Code>EntityTooSmall</Code></Error>"), Some(Failure::Refused));
         assert_eq!(failure(503, ""), Some(Failure::Throttled));
-    }
-
-    #[test]
-    fn a_chunk_that_google_has_stored_is_no_redirect() {
-        let response = |header| Response::builder().status(308).header(header, "x").body(Bytes::new());
-        assert!(error_of(&Method::PUT, &response(RANGE).unwrap()).is_none());
-        assert!(error_of(&Method::PUT, &response(LOCATION).unwrap()).is_some());
-    }
-
-    #[test]
-    fn an_upload_whose_session_is_gone_is_retried() {
-        let is_retried = |method| error(&method, 410, "").unwrap().is_temporary();
-        assert_eq!([Method::PUT, Method::POST, Method::GET].map(is_retried), [true, true, false]);
     }
 
     #[test]

@@ -12,23 +12,17 @@ use http::header::{HeaderMap, HeaderValue, RANGE};
 use http::request::Parts as Head;
 use http::{Method, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
-use opendal::{Buffer, Error, ErrorKind, HttpBody, HttpTransport};
+use opendal::{Buffer, Error, HttpBody, HttpTransport};
 use reqsign_core::{SignRequest, SignRequestDyn};
 use thalweg_io::priority::{STRETCH_BYTES, make_way};
 
+use super::attest::stated_checksum;
 use super::aws::UploadHeaders;
 use super::cache::{Cache, Expiring};
 use super::client::{Clients, describe};
-use super::credentials::{is_retryable, reason};
+use super::credentials::reason;
 use super::responses::{Cause, error_of, refuses_credentials};
 use crate::{memory, stretches};
-
-/// Where an object's checksum is kept beside it: a name that all three services take.
-pub(super) const CHECKSUM: &str = "thalwegcrc32c";
-
-/// How each service calls that in its answers.
-const CHECKSUM_HEADERS: [&str; 3] =
-    ["x-amz-meta-thalwegcrc32c", "x-goog-meta-thalwegcrc32c", "x-ms-meta-thalwegcrc32c"];
 
 /// Most memory that is taken for an answer before its bytes have come: a usual object at its largest.
 const ANNOUNCED_BYTES_MAX: usize = 64 << 20;
@@ -173,9 +167,7 @@ async fn collect(mut response: reqwest::Response) -> opendal::Result<Response<By
 
 /// Whether the body is what was written, as far as one can tell.
 fn has_checksum(headers: &HeaderMap, bytes: &[u8]) -> bool {
-    let wanted = CHECKSUM_HEADERS.iter().find_map(|name| headers.get(*name));
-    let found = stretches::checksum(bytes);
-    wanted.is_none_or(|wanted| wanted.as_bytes() == format!("{found:08x}").as_bytes())
+    stated_checksum(headers).is_none_or(|stated| stated == stretches::checksum(bytes))
 }
 
 fn broken(error: reqwest::Error) -> Error {
@@ -183,9 +175,5 @@ fn broken(error: reqwest::Error) -> Error {
 }
 
 fn unsigned(error: reqsign_core::Error) -> Error {
-    if is_retryable(&error) {
-        Cause::Unsigned.error(reason(&error))
-    } else {
-        Error::new(ErrorKind::PermissionDenied, reason(&error))
-    }
+    Cause::Unsigned.error(reason(&error))
 }

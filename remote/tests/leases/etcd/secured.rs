@@ -57,6 +57,23 @@ async fn tls_verifies_the_server_and_presents_a_client_certificate() {
     assert!(refusal(Etcd::connect_with(&endpoints, &options).await).contains("contains no certificate"));
 }
 
+#[tokio::test]
+async fn a_self_signed_certificate_that_is_marked_as_a_ca_is_accepted() {
+    let (folder, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+    let mut certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    certificate.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let files = [("cert", certificate.self_signed(&key).unwrap().pem()), ("key", key.serialize_pem())];
+    let flags = files.map(|(name, pem)| {
+        std::fs::write(folder.path().join(name), pem).unwrap();
+        format!("--{name}-file={}", folder.path().join(name).display())
+    });
+    let Some(servers) = Servers::launch(1, "https", &flags) else { return };
+    let mut options = EtcdOptions::default();
+    options.ca_file = Some(folder.path().join("cert"));
+    let etcd = Etcd::connect_with(&servers.endpoints(), &options).await.unwrap();
+    assert_eq!(etcd.get("/t/a").await.unwrap(), None);
+}
+
 async fn log_in(servers: &Servers, password: &str) -> Etcd {
     let mut options = EtcdOptions::default();
     (options.user, options.password) = (Some("broker".to_owned()), Some(password.to_owned()));

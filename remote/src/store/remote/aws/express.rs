@@ -6,7 +6,6 @@ use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, ProvideCredential, Result};
 
 use super::super::cache::Cache;
-use super::super::credentials::is_retryable;
 use super::identity::static_provider;
 
 /// Creates a session for each renewal.
@@ -36,7 +35,7 @@ impl ProvideCredential for Sessions {
     async fn provide_credential(&self, context: &Context) -> Result<Option<aws::Credential>> {
         let keys = self.keys.current().await?;
         match self.create(&keys, context).await {
-            Err(error) if !is_retryable(&error) => match self.keys.replace(&keys).await? {
+            Err(error) => match self.keys.replace(&keys).await? {
                 Some(keys) => self.create(&keys, context).await,
                 None => Err(error),
             },

@@ -1,7 +1,7 @@
 //! Selects the source of AWS credentials, in the order of the AWS CLI.
 //!
-//! Source: AWS CLI User Guide, "Configuration and credentials precedence" and "Sourcing credentials with an
-//! external process".
+//! Sources: AWS CLI User Guide, "Configuration and credentials precedence" and "Sourcing credentials with an
+//! external process"; botocore's `credentials.py`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, Error, ProvideCredential, Signer};
 use serde::Deserialize;
 
-use super::super::credentials::{Source, transient};
+use super::super::credentials::Source;
 use super::super::environment::Environment;
 use super::profiles::{Paths, Profile};
 
@@ -73,7 +73,7 @@ impl Selector<'_> {
     fn instance(&self) -> Option<Source<aws::Credential>> {
         let name = "the EC2 instance metadata service (no other source is configured)";
         let is_enabled = !self.env.is_true("AWS_EC2_METADATA_DISABLED");
-        is_enabled.then(|| Source::of_machine(name, aws::IMDSv2CredentialProvider::new()))
+        is_enabled.then(|| Source::new(name, aws::IMDSv2CredentialProvider::new()))
     }
 
     fn of_profile(&self, profile: Profile<'_>, depth: u32) -> Selected {
@@ -87,10 +87,19 @@ impl Selector<'_> {
             let provider = aws::SSOCredentialProvider::new().with_profile(profile.name);
             return Ok(Some(Source::new(format!("the SSO login of {name}"), provider)));
         }
-        match profile.lines("credential_process").filter(|_| !profile.is_in_credentials_file(key_id)) {
-            Some(command) => {
-                Ok(Some(Source::new(format!("credential_process of {name}"), Process(command.to_owned()))))
-            }
+        let has_saved_keys = profile.is_in_credentials_file(key_id);
+        if profile.get("login_session").is_some() && !has_saved_keys {
+            // The CLI owns the session, and renews it with a key of its own.
+            let export =
+                ["configure", "export-credentials", "--format", "process", "--profile", profile.name];
+            return Ok(Some(Source::new(format!("the `aws login` of {name}"), Process::new("aws", &export))));
+        }
+        match profile.lines("credential_process").filter(|_| !has_saved_keys) {
+            // The shell runs it, because reqsign's provider does not understand single quotes.
+            Some(command) => Ok(Some(Source::new(
+                format!("credential_process of {name}"),
+                Process::new("/bin/sh", &["-c", command]),
+            ))),
             None => Ok(keys(&name, PROFILE_KEYS, |key| profile.get(key))?.map(|_| {
                 Source::of_file(&name, ProfileKeys { paths: profile.paths(), name: profile.name.to_owned() })
             })),
@@ -173,7 +182,8 @@ impl ProvideCredential for ProfileKeys {
     async fn provide_credential(&self, _: &Context) -> reqsign_core::Result<Option<aws::Credential>> {
         let paths = self.paths.clone();
         let read = tokio::task::spawn_blocking(|| paths.read()).await;
-        let profiles = read.map_err(|error| transient(error.to_string()))?.map_err(Error::config_invalid)?;
+        let profiles =
+            read.map_err(|error| Error::unexpected(error.to_string()))?.map_err(Error::config_invalid)?;
         keys("it", PROFILE_KEYS, |key| profiles.profile(&self.name).get(key)).map_err(Error::config_invalid)
     }
 }
@@ -210,9 +220,18 @@ impl ProvideCredential for Role {
     }
 }
 
-/// A `credential_process`. The shell runs it, because reqsign's provider does not understand single quotes.
+/// A program that prints credentials as a `credential_process` does.
 #[derive(Debug)]
-struct Process(String);
+struct Process {
+    program: &'static str,
+    arguments: Vec<String>,
+}
+
+impl Process {
+    fn new(program: &'static str, arguments: &[&str]) -> Process {
+        Process { program, arguments: arguments.iter().map(|&argument| argument.to_owned()).collect() }
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -228,7 +247,8 @@ impl ProvideCredential for Process {
     type Credential = aws::Credential;
 
     async fn provide_credential(&self, context: &Context) -> reqsign_core::Result<Option<aws::Credential>> {
-        let output = context.command_execute("/bin/sh", &["-c", &self.0]).await?;
+        let arguments: Vec<_> = self.arguments.iter().map(String::as_str).collect();
+        let output = context.command_execute(self.program, &arguments).await?;
         if !output.success() {
             let (status, stderr) = (output.status, String::from_utf8_lossy(&output.stderr));
             return Err(Error::credential_invalid(format!("exit status {status}: {}", stderr.trim())));
@@ -277,6 +297,7 @@ mod tests {
             ("", of_process, "the role R"),
             ("AWS_PROFILE=p", of_process, "credential_process of the AWS profile \"p\""),
             ("", "[default]\nsso_session=s", "the SSO login"),
+            ("", "[default]\nlogin_session=s\ncredential_process=x", "the `aws login`"),
             ("AWS_CONTAINER_CREDENTIALS_FULL_URI=x", "[default]\nregion=r", "AWS_CONTAINER"),
             ("", "", "the EC2 instance metadata service"),
         ] {

@@ -1,12 +1,22 @@
 //! AWS's shared `config` and `credentials` files.
 //!
-//! Source: AWS SDKs and Tools Reference Guide, "Shared config and credentials files".
+//! Sources: AWS SDKs and Tools Reference Guide, "Shared config and credentials files"; botocore's
+//! `configloader.py`, which reads them with Python's `configparser`.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
-use ini::{Ini, ParseOption};
+use configparser::ini::{Ini, IniDefault};
 
 use super::super::environment::Environment;
+
+/// The section whose keys all others inherit. It is not the profile `default`.
+const INHERITED: &str = "DEFAULT";
+
+/// Values by key, in lower case.
+type Section = HashMap<String, String>;
+/// Sections by name.
+type File = HashMap<String, Section>;
 
 /// The paths of both files.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +30,7 @@ impl Paths {
     /// A file exists and cannot be read or parsed.
     pub(super) fn read(self) -> Result<Profiles, String> {
         let read = |path: Option<&PathBuf>| {
-            let Some(path) = path.filter(|path| path.is_file()) else { return Ok(Ini::new()) };
+            let Some(path) = path.filter(|path| path.is_file()) else { return Ok(File::new()) };
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
             text.and_then(|text| parse(&text)).map_err(|why| format!("cannot read {}: {why}", path.display()))
         };
@@ -33,8 +43,8 @@ impl Paths {
 #[derive(Default)]
 pub(super) struct Profiles {
     paths: Paths,
-    config: Ini,
-    credentials: Ini,
+    config: File,
+    credentials: File,
 }
 
 /// One profile, which need not exist.
@@ -65,24 +75,36 @@ impl Profiles {
     }
 }
 
-fn parse(text: &str) -> Result<Ini, String> {
-    let options = ParseOption {
-        enabled_quote: false,
-        enabled_escape: false,
-        enabled_indented_mutiline_value: true,
-        ..ParseOption::default()
-    };
-    // The parser's own message may quote a secret.
-    Ini::load_from_str_opt(text, options).map_err(|error| format!("syntax error near line {}", error.line))
+/// Neither its errors nor the parser's quote the text, which has secrets.
+fn parse(text: &str) -> Result<File, String> {
+    let mut rules = IniDefault::default();
+    rules.default_section = INHERITED.to_owned();
+    // The names of sections keep their case, and only whole lines are comments.
+    (rules.case_sensitive, rules.multiline, rules.enable_inline_comments) = (true, true, false);
+    let mut sections = Ini::new_from_defaults(rules).read(text.trim_start_matches('\u{feff}').to_owned())?;
+    let inherited = sections.remove(INHERITED).unwrap_or_default();
+    let sections = sections.into_iter().map(|(name, own)| {
+        let pairs = inherited.clone().into_iter().chain(own);
+        let section: Option<Section> = pairs.map(|(key, value)| Some((key.to_lowercase(), value?))).collect();
+        // As in `[profile  "my name"]`.
+        let name = match name.split_once(char::is_whitespace) {
+            Some((kind @ ("profile" | "services"), rest)) => {
+                format!("{kind} {}", rest.trim().trim_matches(['"', '\'']))
+            }
+            _ => name,
+        };
+        Ok((name, section.ok_or("a line is neither a [section] nor key = value")?))
+    });
+    sections.collect()
 }
 
 impl<'a> Profile<'a> {
     /// Its sections, in order of precedence.
-    fn sections(self) -> impl Iterator<Item = &'a ini::Properties> {
+    fn sections(self) -> impl Iterator<Item = &'a Section> {
         let Profiles { config, credentials, .. } = self.files;
-        let default = config.section(Some("default")).filter(|_| self.name == "default");
-        let named = config.section(Some(format!("profile {}", self.name)));
-        [credentials.section(Some(self.name)), named, default].into_iter().flatten()
+        let default = config.get("default").filter(|_| self.name == "default");
+        let named = config.get(&format!("profile {}", self.name));
+        [credentials.get(self.name), named, default].into_iter().flatten()
     }
 
     pub(super) fn exists(self) -> bool {
@@ -104,12 +126,15 @@ impl<'a> Profile<'a> {
     }
 
     pub(super) fn lines(self, key: &str) -> Option<&'a str> {
-        self.sections().find_map(|section| section.get(key)).filter(|value| !value.is_empty())
+        self.sections()
+            .find_map(|section| section.get(key))
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
     }
 
     /// Whether the `credentials` file has this key.
     pub(super) fn is_in_credentials_file(self, key: &str) -> bool {
-        self.files.credentials.get_from(Some(self.name), key).is_some()
+        self.files.credentials.get(self.name).is_some_and(|section| section.contains_key(key))
     }
 
     /// A key in the indented block below `s3 =`.
@@ -119,7 +144,7 @@ impl<'a> Profile<'a> {
 
     /// The endpoint of a service in the `services` section that the profile refers to.
     pub(super) fn service_endpoint(self, service: &str) -> Option<&'a str> {
-        let section = self.files.config.section(Some(format!("services {}", self.get("services")?)))?;
+        let section = self.files.config.get(&format!("services {}", self.get("services")?))?;
         nested(section.get(service)?, "endpoint_url")
     }
 }
@@ -127,4 +152,31 @@ impl<'a> Profile<'a> {
 fn nested<'a>(block: &'a str, key: &str) -> Option<&'a str> {
     let mut pairs = block.lines().filter_map(|line| line.split_once('='));
     pairs.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_found_in_each_form_that_the_cli_accepts() {
+        for (name, text) in [
+            ("default", "[default]\nKEY=a#b;c"),
+            ("default", "[default]\n  other = x\n  key = a#b;c\n"),
+            ("default", "[default] # work\r\n; comment\r\nkey: a#b;c\r\n"),
+            ("default", "[default]\ns3 =\n  key = nested\n\nkey = a#b;c"),
+            ("default", "[DEFAULT]\nkey = a#b;c\n[default]"),
+            ("default", "[DEFAULT]\nKEY = inherited\n[default]\nkey = a#b;c"),
+            ("My Work", "[profile my work]\nkey = other\n[profile  \"My Work\"]\nkey = a#b;c"),
+        ] {
+            assert_eq!(Profiles::of_config(text).profile(name).get("key"), Some("a#b;c"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_file_is_refused_and_not_quoted() {
+        for text in ["[default]\naws_secret_access_key SECRET", "[SECRET\nkey = a", "[default]\n= SECRET"] {
+            assert!(!parse(text).unwrap_err().contains("SECRET"), "{text}");
+        }
+    }
 }

@@ -17,18 +17,22 @@ fn the_most_specific_endpoint_wins() {
         format!("{general}services = own\n[services own]\ns3 =\n  endpoint_url = http://services\n");
     let both = "AWS_ENDPOINT_URL=http://all AWS_ENDPOINT_URL_S3=http://s3/";
     for (url, variables, config, want) in [
-        ("b?endpoint=http://url", both, &*services, Some("http://url")),
-        ("b", both, &services, Some("http://s3")),
-        ("b", "AWS_ENDPOINT_URL=http://all", &services, Some("http://all")),
-        ("b", "AWS_S3_ENDPOINT=host:9000", "", Some("https://host:9000")),
-        ("b", "", &services, Some("http://services")),
-        ("b", "", general, Some("http://profile")),
-        ("b?region=r", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true", general, None),
-        ("b?region=r", "AWS_USE_FIPS_ENDPOINT=true", "", Some("https://s3-fips.r.amazonaws.com")),
-        ("b?region=r", "AWS_USE_DUALSTACK_ENDPOINT=true", "", Some("https://s3.dualstack.r.amazonaws.com")),
-        ("b?region=cn-north-1", "", "", Some("https://s3.cn-north-1.amazonaws.com.cn")),
+        ("b?endpoint=http://url", both, &*services, "http://url"),
+        ("b", both, &services, "http://s3"),
+        ("b", "AWS_ENDPOINT_URL=http://all", &services, "http://all"),
+        ("b", "AWS_S3_ENDPOINT=host:9000", "", "https://host:9000"),
+        ("b", "", &services, "http://services"),
+        ("b", "", general, "http://profile"),
+        ("b?region=r", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true", general, "https://s3.r.amazonaws.com"),
+        ("b?region=r", "AWS_USE_FIPS_ENDPOINT=true", "", "https://s3-fips.r.amazonaws.com"),
+        ("b?region=r", "AWS_USE_DUALSTACK_ENDPOINT=true", "", "https://s3.dualstack.r.amazonaws.com"),
+        ("b?region=cn-north-1", "", "", "https://s3.cn-north-1.amazonaws.com.cn"),
+        ("b?region=eusc-de-east-1", "", "", "https://s3.eusc-de-east-1.amazonaws.eu"),
+        ("b?region=us-gov-west-1", "", "", "https://s3.us-gov-west-1.amazonaws.com"),
+        ("b?region=us-iso-east-1", "", "", "https://s3.us-iso-east-1.c2s.ic.gov"),
+        ("b?region=us-isob-east-1", "", "", "https://s3.us-isob-east-1.sc2s.sgov.gov"),
     ] {
-        assert_eq!(locate(url, variables, config).unwrap().endpoint.as_deref(), want, "{url} {variables}");
+        assert_eq!(locate(url, variables, config).unwrap().endpoint, want, "{url} {variables}");
     }
     let error = locate("b", "AWS_ENDPOINT_URL_S3=http://id:SECRET@host", "").unwrap_err();
     assert!(error.contains("AWS_ENDPOINT_URL_S3") && !error.contains("SECRET"), "{error}");
@@ -37,7 +41,13 @@ fn the_most_specific_endpoint_wins() {
 #[test]
 fn region_and_style_come_from_the_profile_unless_they_are_given() {
     let config = "[default]\nregion = of-profile\ns3 =\n  addressing_style = virtual\n";
-    let want = |region: &str, is_virtual| Ok(Location { endpoint: None, region: region.into(), is_virtual });
+    let want = |region: &str, is_virtual| {
+        Ok(Location {
+            endpoint: format!("https://s3.{region}.amazonaws.com"),
+            region: region.into(),
+            is_virtual,
+        })
+    };
     assert_eq!(locate("b", "", config), want("of-profile", true));
     assert_eq!(locate("b?style=path", "AWS_DEFAULT_REGION=r", config), want("r", false));
     assert!(locate("b", "", "").unwrap_err().contains("the region is missing"));
@@ -81,15 +91,18 @@ async fn a_web_identity_uses_the_sts_of_its_region() {
     std::fs::write(&token, "dummy").unwrap();
     let path = token.path().display();
     let env = Environment::parse(&format!("AWS_ROLE_ARN=r AWS_WEB_IDENTITY_TOKEN_FILE={path}"));
-    let context = context(&env, Sts { clients: Denying, endpoint: None });
     for (region, host) in [
         ("eu-west-1", "sts.eu-west-1.amazonaws.com"),
         ("us-gov-west-1", "sts.us-gov-west-1.amazonaws.com"),
         ("cn-north-1", "sts.cn-north-1.amazonaws.com.cn"),
+        ("eusc-de-east-1", "sts.eusc-de-east-1.amazonaws.eu"),
     ] {
         let source = Selector { env: &env, region }.select(profiles.profile("default"), false).unwrap();
-        let error = source.fetch(&context).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("{host} denies")), "{error}");
+        for (endpoint, host) in [(None, host), (Some("https://own".to_owned()), "own")] {
+            let context = context(&env, Sts { clients: Denying, endpoint });
+            let error = source.fetch(&context).await.unwrap_err().to_string();
+            assert!(error.contains(&format!("{host} denies")), "{error}");
+        }
     }
 }
 
