@@ -48,10 +48,10 @@ CLUSTER_LAYERS = [  # the same for cluster/src
 ]
 REMOTE_LAYERS = [  # and for remote/src
     "backoff", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
-    "names", "tls", "store", "leases", "tier", "tiered", "archive", "wal", "subscriptions", "modes", "internal",
+    "names", "tls", "store", "leases", "tier", "opening", "archive", "tiered", "wal", "subscriptions", "modes", "internal",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
-    "config", "error", "panics", "lifetime", "roles", "commands", "starts", "manifest", "restored",
+    "config", "error", "panics", "lifetime", "roles", "commands", "claim", "starts", "manifest", "restored",
     "owner", "names", "state", "cursors", "read", "ranges", "read_only", "health", "status", "committer", "context",
     "follow", "upload", "maintenance", "recovery", "handle",
 ]

@@ -1,7 +1,7 @@
 //! What only Thalweg's own crates call. Any release may change it.
 
 pub use crate::api::age::AgeExt;
-pub use crate::api::archive::{OpenArchive, StoredLog, set_default_archive};
+pub use crate::api::archive::{OpenArchive, StoredLog, attach_archive, set_default_archive};
 pub use crate::api::backup::RestoreExt;
 pub use crate::api::engine::own_tier;
 pub use crate::api::erase::{CURSORS_PARTITION, EraseFuture, Erasers};
@@ -18,11 +18,12 @@ pub use crate::api::shared::checkpoint::{Checkpoint, Checksum, Discontinuity, Wi
 #[cfg(feature = "planted")]
 pub use crate::api::simulated::{simulate_backup, simulate_restore};
 pub use crate::api::ticket::finished;
-pub use crate::api::tiering::{OwnedTier, STORE_NAME, store_url};
+pub use crate::api::tiering::OwnedTier;
 pub use crate::backup::restore_with_progress;
 pub use crate::clock::{ClockDoubt, ClockGuard, SecondOpinion};
 pub use crate::config::stated::{Statement, last_statement, stating, unapplied, with_own_statement};
 pub use crate::config::stored::{clock_of, with_clock, with_format_version};
+pub use crate::files::store_record::{STORE_NAME, StoreRecord, StoreRole, store_url};
 pub use crate::ids::{WalPosition, WalSequence};
 pub use crate::mailbox::burst::{burst, burst_blocking};
 pub use crate::mailbox::closing::{CLOSE_WORK_TIME, EXIT_TIMEOUT};

@@ -77,6 +77,17 @@ pub fn fingerprint(path: &Path) -> io::Result<String> {
     Ok(format!("{} {}.{:09}\n", found.ino(), found.ctime(), found.ctime_nsec()))
 }
 
+/// The inode of a file, and its birth time in ns since the Unix epoch if the file system reports one. A
+/// rename, `chown` and a new mount keep both, and a program that copies files can set neither.
+///
+/// # Errors
+/// The error of `statx`.
+pub fn inode_and_birth(path: &Path) -> io::Result<(u64, Option<u128>)> {
+    let found = fs::metadata(path)?;
+    let born = found.created().ok().and_then(|born| born.duration_since(std::time::UNIX_EPOCH).ok());
+    Ok((found.ino(), born.map(|born| born.as_nanos()).filter(|born_ns| *born_ns > 0)))
+}
+
 /// A random number other than 0, to tell copies of a directory apart.
 #[must_use]
 pub fn random_id() -> u64 {

@@ -84,7 +84,7 @@ pub mod tls {
 }
 
 pub mod tiered {
-    pub use crate::tiered::{MANIFEST_COPY, absolute_url, attach_store, record_store};
+    pub use crate::tiered::{Attachment, MANIFEST_COPY, absolute_url, record_store};
 }
 
 pub mod tier {

@@ -21,6 +21,7 @@ pub mod leases;
 mod memory;
 pub mod modes;
 mod names;
+mod opening;
 mod pem;
 mod redact;
 mod reservation;

@@ -45,8 +45,8 @@ pub(super) fn default_archive() -> Option<&'static OpenArchive> {
     DEFAULT.get()
 }
 
-/// Gives a read-only engine its archive.
-pub(super) fn attach_archive(log: &Log, data_dir: &Path, open: &OpenArchive) {
+/// Gives a log its archive, in place of any tier that has served its remote records.
+pub fn attach_archive(log: &Log, data_dir: &Path, open: &OpenArchive) {
     let absolute = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let archive = open(&absolute, log.identity());
     for link in log.links() {

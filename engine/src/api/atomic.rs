@@ -221,7 +221,11 @@ impl Log {
         let transaction = if spans { self.inner.next_atomic.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let may_refuse = |(each, mailbox): (&ShardParts, &Arc<Mailbox>)| {
             let may_need_keys = mailbox.may_need_keys.load(Ordering::Relaxed);
-            each.parts.iter().any(|part| part.expected.is_some() || may_need_keys && !all_keyed(part, false))
+            mailbox.not_owner().is_some()
+                || each
+                    .parts
+                    .iter()
+                    .any(|part| part.expected.is_some() || may_need_keys && !all_keyed(part, false))
         };
         let needs_votes = spans && by_shard.iter().zip(&mailboxes).any(may_refuse);
         let atomic = AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot);

@@ -17,6 +17,7 @@ use crate::api::ticket::Ticket;
 use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
 use crate::config::Config;
 use crate::files::names::{REPAIRED_NAME, file_number};
+use crate::files::store_record::{STORE_NAME, store_url};
 use crate::inspect::repaired_ms;
 use crate::mailbox::slot::{Slot, block_on};
 use crate::scheduler::Limits;
@@ -88,7 +89,9 @@ impl BackupSource {
             }
         });
         let own = own.map_err(|source| BackupError::Io { path: self.root.join(MARKER_NAME), source })?;
-        let job = Job { own: own.unwrap_or_default(), repaired_ms: self.repaired_ms()?, ..job };
+        let store = store_url(&self.root)
+            .map_err(|source| BackupError::Io { path: self.root.join(STORE_NAME), source })?;
+        let job = Job { own: own.unwrap_or_default(), repaired_ms: self.repaired_ms()?, store, ..job };
         let ended = job.run_blocking(&self.root, path, self.limits);
         let started_ms =
             ended.inspect_err(|error| _ = self.scrub_if_corrupt(log, error))?.max(0).unsigned_abs();
@@ -125,7 +128,7 @@ impl Log {
     ///
     /// The backup is a data directory that shows all shards at one moment. It has every record that was
     /// acknowledged before this call, and all or nothing of each atomic append. Records that are only in an
-    /// object store are not in it.
+    /// object store are not in it. It records the URL of that store, but does not own it.
     ///
     /// `path` must be absent, empty, or a backup of this log that was never opened for writing. That backup
     /// is replaced once the new one is complete. Segments are hard-linked on the log's own file system, and
@@ -154,7 +157,15 @@ impl Log {
     pub(super) fn backup_job(&self, status: Arc<Status>) -> Job {
         let mailboxes = self.links().iter().map(|link| link.mailbox.clone()).collect();
         let (identity, own) = (self.identity(), Marker::default());
-        Job { mailboxes, identity, own, repaired_ms: None, recheck_bytes_max: ALWAYS_BYTES_MAX, status }
+        Job {
+            mailboxes,
+            identity,
+            own,
+            repaired_ms: None,
+            store: None,
+            recheck_bytes_max: ALWAYS_BYTES_MAX,
+            status,
+        }
     }
 
     fn start_backup(&self, path: &Path, status: Arc<Status>) -> Result<Ticket<BackupResult>, BackupError> {

@@ -18,7 +18,7 @@ use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::memory::Allotment;
 use crate::api::partition::ShardLink;
-use crate::api::tiering::OwnedTier;
+use crate::api::tiering::{NoUploads, OwnedTier, add_gate};
 use crate::api::{exit, in_memory};
 use crate::append::progress::ProgressPage;
 use crate::config::commit_choice::CommitChoice;
@@ -81,6 +81,8 @@ impl Engine {
     /// for each shard, and runs recovery.
     ///
     /// It opens no object store. For `tiered` partitions, call `thalweg_remote::open` instead.
+    /// If the directory has a store, [`close`](Self::close) fails once such a partition has got new records.
+    /// A directory that does not own its store refuses them with [`AppendError::NotOwner`].
     ///
     /// # Errors
     /// [`OpenError`]. If acknowledged records are corrupt, the error says where.
@@ -222,16 +224,22 @@ impl Engine {
             let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
-        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock.clone(), claim, memory))?;
+        let mut engine =
+            Engine::finish_open(&config, starting, chosen, commit, (lock.clone(), claim, memory))?;
         if writes {
             page.announce(&lock);
-            engine.owns_directory(&config);
-            exit::register(&engine);
-            block_on(engine.warm_up(config.prefault_cache, config.prepare_log));
+            engine.begin_writing(&config);
         } else if let Some(open) = default_archive() {
             attach_archive(&engine, &root, open);
         }
         Ok(engine)
+    }
+
+    fn begin_writing(&mut self, config: &Arc<Config>) {
+        self.owns_directory(config);
+        *self.tier = NoUploads::of(&self.log);
+        exit::register(self);
+        block_on(self.warm_up(config.prefault_cache, config.prepare_log));
     }
 
     fn finish_open(
@@ -341,8 +349,7 @@ impl Engine {
 
 /// Makes the engine end `tier` before its shards, and lets [`hold_appends`](super::log_ext::LogExt) work.
 pub fn own_tier(engine: &mut Engine, tier: Box<dyn OwnedTier>) {
-    let gate = Arc::default();
-    engine.log.links().iter().for_each(|link| _ = link.mailbox.gate.set(Arc::clone(&gate)));
+    add_gate(&engine.log);
     *engine.tier = Some(tier);
 }
 

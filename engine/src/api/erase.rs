@@ -9,7 +9,7 @@ use thalweg_io::mutex::lock;
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::ticket::Ticket;
-use crate::api::tiering::store_url;
+use crate::files::store_record::store_url;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::erase::{EraseCall, EraseError, EraseOptions, Erased, ErasedPart, Remains};

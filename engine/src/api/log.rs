@@ -15,9 +15,9 @@ use crate::api::partition_ext::PartitionExt;
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
-use crate::api::tiering::STORE_NAME;
 use crate::clock::ClockGuard;
 use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig};
+use crate::files::store_record::STORE_NAME;
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::closing::Phase;
@@ -111,10 +111,12 @@ impl Log {
         self.inner.links.iter().for_each(|link| _ = link.mailbox.driver.set(Driver::here()));
     }
 
-    /// Enables tail sharing and backups, once the log has locked its data directory for writing.
+    /// Enables tail sharing, backups and the rules of a recorded store, once the log has locked its data
+    /// directory for writing.
     pub(crate) fn owns_directory(&self, config: &Arc<Config>) {
         self.inner.sharing.get_or_init(|| Sharing::new(config));
         self.inner.backups.get_or_init(|| BackupSource::new(config)).load_last_backup(self);
+        super::tiering::apply_record(self, &config.data_dir);
     }
 
     pub(super) fn sharing(&self) -> Option<&Sharing> {

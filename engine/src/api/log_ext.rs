@@ -68,6 +68,14 @@ pub trait LogExt {
     /// [owns its tier](crate::internal::own_tier) does so.
     fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>);
 
+    /// Makes appends to tiered partitions fail with [`AppendError::NotOwner`] for this reason, or accepts
+    /// them again. It has no effect on a log without a store.
+    fn refuse_tiered_appends(&self, reason: Option<Arc<str>>);
+
+    /// That reason.
+    #[must_use]
+    fn tiered_refusal(&self) -> Option<Arc<str>>;
+
     /// The directory's format version. 0 unless it is open for writing.
     #[must_use]
     fn format_version(&self) -> u8;
@@ -158,8 +166,20 @@ impl LogExt for Log {
     fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>) {
         if let Some(gate) = self.links()[0].mailbox.gate.get() {
             let mailboxes = self.links().iter().map(|link| &link.mailbox);
-            gate.set(full.collect(), stopped.map(AppendError::UploadsStopped), mailboxes);
+            let stopped =
+                self.tiered_refusal().map(AppendError::NotOwner).or(stopped.map(AppendError::UploadsStopped));
+            gate.set(full.collect(), stopped, mailboxes);
         }
+    }
+
+    fn refuse_tiered_appends(&self, reason: Option<Arc<str>>) {
+        if let Some(gate) = self.links()[0].mailbox.gate.get() {
+            gate.set_not_owner(reason);
+        }
+    }
+
+    fn tiered_refusal(&self) -> Option<Arc<str>> {
+        self.links()[0].mailbox.not_owner()
     }
 
     fn format_version(&self) -> u8 {

@@ -58,5 +58,5 @@ pub async fn simulate_restore(
     backup_and_target: [Reactor<SimBackend>; 2],
 ) -> Result<BackupProgress, RestoreError> {
     let [backup, target] = backup_and_target.map(|reactor| Tree { reactor, root: "".into() });
-    restore_trees(&backup, &target, &mut |_| ControlFlow::Continue(())).await
+    restore_trees(&backup, &target, None, &mut |_| ControlFlow::Continue(())).await
 }

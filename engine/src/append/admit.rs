@@ -2,6 +2,7 @@
 
 use crate::config::LimitsConfig;
 use crate::ids::PartitionId;
+use crate::mailbox::Mailbox;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::content::Content;
 use crate::mailbox::request::{AppendReply, AppendRequest, Part};
@@ -28,6 +29,7 @@ pub(crate) fn check_batch_shape(
 /// Checks an append against the current state of its partitions. `keyed_opaque` says that compaction can read
 /// opaque batches. The caller that appends them is then responsible for their keys.
 pub(crate) fn admit(
+    mailbox: &Mailbox,
     partitions: &Partitions,
     request: &AppendRequest,
     keyed_opaque: bool,
@@ -36,6 +38,7 @@ pub(crate) fn admit(
         let Some(partition) = partitions.get_open(part.partition) else {
             return Err(AppendError::NoSuchPartition(part.partition));
         };
+        mailbox.check_owner(partition.config.tiered)?;
         if partition.has_appender && !matches!(request.reply, AppendReply::Appender(_)) {
             return Err(AppendError::HasAppender(part.partition));
         }

@@ -36,6 +36,7 @@ impl Pipeline {
         self.mailbox.losses().check_queued(&id, destination.epoch)?;
         let partition = state.partitions.get_mut(id).filter(|partition| !partition.deleting);
         let partition = partition.ok_or(AppendError::NoSuchPartition(id))?;
+        self.mailbox.check_owner(partition.config.tiered)?;
         if partition.replica.is_some() {
             let reason = "it is a replica, whose end can be truncated".into();
             return Err(AppendError::AppenderRefused { partition: id, reason });

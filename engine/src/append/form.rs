@@ -94,17 +94,19 @@ impl Pipeline {
                 }
                 take_append(&mut state.partitions, request, &mut self.assigned, formed);
             }
-            Arrival::Write(request) => match admit_write(state, &request, self.config.opaque.is_some()) {
-                Ok(()) => take_write(state, request, &mut self.assigned, formed),
-                Err(ReplicaError::Append(error)) => {
-                    let reply = ErrorReply::to(request.slot);
-                    return Taken::Answered { budget: self.report(state, reply, error, request.budget) };
+            Arrival::Write(request) => {
+                match admit_write(&self.mailbox, state, &request, self.config.opaque.is_some()) {
+                    Ok(()) => take_write(state, request, &mut self.assigned, formed),
+                    Err(ReplicaError::Append(error)) => {
+                        let reply = ErrorReply::to(request.slot);
+                        return Taken::Answered { budget: self.report(state, reply, error, request.budget) };
+                    }
+                    Err(error) => {
+                        request.slot.fill(Err(error));
+                        return Taken::Answered { budget: request.budget };
+                    }
                 }
-                Err(error) => {
-                    request.slot.fill(Err(error));
-                    return Taken::Answered { budget: request.budget };
-                }
-            },
+            }
             Arrival::Appender(request) => {
                 self.serve_appender(state, request);
                 return Taken::Answered { budget: 0 };

@@ -11,6 +11,7 @@ use crate::append::replica::admit_write;
 use crate::append::vote::unapproved;
 use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
+use crate::mailbox::Mailbox;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::request::{Arrival, ControlError, Queued};
 use crate::mailbox::slot::Slot;
@@ -56,7 +57,7 @@ fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
 
 /// What the first queued request waits for, if anything. A request that will be refused does not wait.
 /// `version` is the directory's format version.
-pub(super) fn need(config: &Config, state: &State, version: u8) -> Option<Need> {
+pub(super) fn need(mailbox: &Mailbox, config: &Config, state: &State, version: u8) -> Option<Need> {
     let request = match &state.arrivals.front()?.arrival {
         Arrival::Write(request) => request,
         Arrival::Control(request) => {
@@ -68,7 +69,7 @@ pub(super) fn need(config: &Config, state: &State, version: u8) -> Option<Need> 
     if request.only_appends() {
         return None;
     }
-    admit_write(state, request, config.opaque.is_some()).ok()?;
+    admit_write(mailbox, state, request, config.opaque.is_some()).ok()?;
     if request.replicate.is_some() && version < REPLICA_VERSION.min(config.format_version) {
         return Some(Need::Upgrade);
     }
@@ -98,7 +99,12 @@ impl Committer {
         if let Some(precheck) = self.precheck.take() {
             return Some(self.finish_precheck(precheck));
         }
-        let need = need(&self.core.config, &self.core.state(), self.core.mailbox.format_version())?;
+        let need = need(
+            &self.core.mailbox,
+            &self.core.config,
+            &self.core.state(),
+            self.core.mailbox.format_version(),
+        )?;
         self.precheck = match need {
             Need::Flush => return Some(false),
             Need::Votes => return Some(self.vote()),

@@ -28,10 +28,9 @@ impl Pipeline {
         if !matches!(request.reply, AppendReply::Appender(_)) {
             request.check_losses(self.mailbox.losses())?;
         }
-        if let Some(gate) = self.mailbox.active_gate() {
-            request.parts.iter().try_for_each(|part| gate.check(part.partition))?;
-        }
-        admit(&state.partitions, request, self.config.opaque.is_some())
+        admit(&self.mailbox, &state.partitions, request, self.config.opaque.is_some())?;
+        let Some(gate) = self.mailbox.active_gate() else { return Ok(()) };
+        request.parts.iter().try_for_each(|part| gate.check(part.partition))
     }
 }
 

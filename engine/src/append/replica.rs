@@ -6,6 +6,7 @@ use crate::append::admit::all_keyed;
 use crate::append::formed::Formed;
 use crate::append::group::Assigned;
 use crate::ids::{Offset, PartitionId};
+use crate::mailbox::Mailbox;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::write::{Framing, Removal, ReplicaError, ReplicaOps, WriteRequest};
 use crate::manifest::ReplicaChange;
@@ -17,6 +18,7 @@ use crate::wal::replica::ReplicaControl;
 
 /// Refuses a write unless all of it can be applied. `keyed_opaque` has the same meaning as for an append.
 pub(super) fn admit_write(
+    mailbox: &Mailbox,
     state: &State,
     request: &WriteRequest,
     keyed_opaque: bool,
@@ -29,6 +31,7 @@ pub(super) fn admit_write(
     }
     request.replicas.iter().try_for_each(|ops| {
         let known = find(ops.partition)?;
+        mailbox.check_owner(known.config.tiered && !ops.batches.is_empty())?;
         admit_ops(known, ops, keyed_opaque)?;
         let truncates =
             ops.removal.is_some_and(|removal| removal.end(known.high_watermark()) < known.log_end);

@@ -203,7 +203,7 @@ impl Committer {
         let core = self.core.clone();
         let queued = core.state().arrivals.len();
         let version = core.mailbox.format_version();
-        let is_ready = |state: &State| need(&core.config, state, version).is_none();
+        let is_ready = |state: &State| need(&core.mailbox, &core.config, state, version).is_none();
         let formed = self.pipeline.form(&mut core.state_mut(), now, is_ready);
         if let Some(formed) = formed {
             self.write_group(formed);

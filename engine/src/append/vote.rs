@@ -29,7 +29,8 @@ impl Committer {
             Some(error) => error,
             None if has_voted => return false,
             None => {
-                let admitted = |()| admit(&state.partitions, request, core.config.opaque.is_some());
+                let admitted =
+                    |()| admit(&core.mailbox, &state.partitions, request, core.config.opaque.is_some());
                 let Err(error) = request.check_losses(core.mailbox.losses()).and_then(admitted) else {
                     self.voted = Some(part.atomic.clone());
                     part.atomic.approve();

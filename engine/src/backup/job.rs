@@ -29,6 +29,8 @@ pub(crate) struct Job {
     pub own: Marker,
     /// The time of the last repair that lost records, in ms since the Unix epoch.
     pub repaired_ms: Option<i64>,
+    /// The URL of the log's object store.
+    pub store: Option<String>,
     /// See [`ALWAYS_BYTES_MAX`](super::ALWAYS_BYTES_MAX).
     pub recheck_bytes_max: u64,
     pub status: Arc<Status>,
@@ -108,7 +110,7 @@ impl Job {
                 Copier { source, target: tree, dir: &target.staging, scheduler, status, check_wanted };
             let recheck = Recheck::new(previous.as_ref(), &marker, self.recheck_bytes_max);
             let stager = Stager { copier, previous: name, snapshot, recheck };
-            let staged = stager.stage(images, self.identity, &marker).await;
+            let staged = stager.stage(images, self.identity, &marker, self.store.as_deref()).await;
             // If a shard has released its pins, report that cause instead of the missing file.
             staged.map(|()| previous.is_some()).map_err(|error| snapshot.check().err().unwrap_or(error))
         };

@@ -20,6 +20,7 @@ use crate::backup::marker::{MARKER_NAME, Marker};
 use crate::backup::tree::{block_on_both, open_tree};
 use crate::backup::{BackupError, BackupProgress, Status, Tree};
 use crate::files::names::{file_number, file_path};
+use crate::files::store_record::{STORE_NAME, of_copy, store_url};
 use crate::ids::{FileNumber, GroupNumber, ShardId};
 use crate::manifest::{ManifestError, StoredManifest, load_stored};
 use crate::recovery::open::{RESTORING_NAME, is_shard_name};
@@ -129,13 +130,17 @@ pub fn restore_with_progress(
     // Locking creates a file, so first check that the directory holds no other data.
     target.reactor.block_on(check_unused(&target)).map_err(failed)?;
     let _lock = DirLock::acquire(data_dir, Duration::ZERO)?;
-    block_on_both(&target, &source, restore_trees(&source, &target, progress))
+    let store =
+        store_url(backup).map_err(|source| RestoreError::Io { path: backup.join(STORE_NAME), source })?;
+    block_on_both(&target, &source, restore_trees(&source, &target, store.as_deref(), progress))
 }
 
-/// Restores the root of `source` to the root of `target`. The caller drives the reactors of both.
+/// Restores the root of `source` to the root of `target`. The caller drives the reactors of both. `store` is
+/// the URL that the backup has recorded.
 pub(crate) async fn restore_trees<B: StagingBackend>(
     source: &Tree<B>,
     target: &Tree<B>,
+    store: Option<&str>,
     progress: &mut dyn FnMut(BackupProgress) -> ControlFlow<()>,
 ) -> Result<BackupProgress, RestoreError> {
     check_unused(target).await.map_err(failed)?;
@@ -147,7 +152,9 @@ pub(crate) async fn restore_trees<B: StagingBackend>(
     };
     clear(target, scheduler).await.map_err(failed)?;
     let root = Path::new("");
-    if let Err(error) = fill(Copier { source, target, dir: root, scheduler, status, check_wanted }).await {
+    if let Err(error) =
+        fill(Copier { source, target, dir: root, scheduler, status, check_wanted }, store).await
+    {
         if let Err(error) = clear(target, scheduler).await {
             tracing::warn!(%error, "could not remove the files of a failed restore; the next one will retry");
         }
@@ -176,7 +183,7 @@ async fn check_unused<B: StagingBackend>(target: &Tree<B>) -> Result<(), BackupE
 async fn clear<B: StagingBackend>(target: &Tree<B>, scheduler: &Scheduler) -> Result<(), BackupError> {
     let root = Path::new("");
     for entry in target.list(root).await? {
-        if is_shard_name(&entry.name) || entry.name == MARKER_NAME {
+        if is_shard_name(&entry.name) || [MARKER_NAME, STORE_NAME].contains(&entry.name.as_str()) {
             target.remove(scheduler, entry.name.as_ref()).await?;
         }
     }
@@ -185,7 +192,7 @@ async fn clear<B: StagingBackend>(target: &Tree<B>, scheduler: &Scheduler) -> Re
 }
 
 /// Writes the whole data directory. Only the final rename of the superblock is left to the caller.
-async fn fill<B: StagingBackend>(copier: Copier<'_, B>) -> Result<(), BackupError> {
+async fn fill<B: StagingBackend>(copier: Copier<'_, B>, store: Option<&str>) -> Result<(), BackupError> {
     let Copier { source, target, dir, status, .. } = copier;
     let (superblock, block) = copier.read_superblock().await?;
     let mut shards = Vec::new();
@@ -208,6 +215,9 @@ async fn fill<B: StagingBackend>(copier: Copier<'_, B>) -> Result<(), BackupErro
             copier.copy_segment(&file_path(&place.dir, meta.file), meta, &check).await?;
         }
         copier.finish_shard(place, &stored.manifest).await?;
+    }
+    if let Some(url) = store {
+        target.write(&dir.join(STORE_NAME), of_copy(url).as_bytes()).await?;
     }
     // Reset the fields that opening the backup may have set: they do not apply to this new copy.
     let marker = Marker::decode(&source.last_block(MARKER_NAME.as_ref()).await?);

@@ -17,6 +17,7 @@ use crate::backup::marker::{MARKER_NAME, Marker};
 use crate::backup::recheck::Recheck;
 use crate::backup::snapshot::Snapshot;
 use crate::files::names::file_path;
+use crate::files::store_record::{STORE_NAME, of_copy};
 use crate::ids::ShardId;
 use crate::inspect::Depth;
 use crate::mailbox::backup::ShardImage;
@@ -36,12 +37,14 @@ pub(super) struct Stager<'a, B: StagingBackend> {
 }
 
 impl<B: StagingBackend> Stager<'_, B> {
-    /// Builds a complete, verified and durable data directory in the staging directory.
+    /// Builds a complete, verified and durable data directory in the staging directory. `store` is the URL of
+    /// the log's object store.
     pub(super) async fn stage(
         &self,
         images: &[ShardImage],
         identity: u128,
         marker: &Marker,
+        store: Option<&str>,
     ) -> Result<(), BackupError> {
         let copier @ Copier { source, target, dir, status, .. } = &self.copier;
         let wal_bytes: u64 = images.iter().flat_map(|image| &image.wal).map(|prefix| prefix.len).sum();
@@ -77,6 +80,9 @@ impl<B: StagingBackend> Stager<'_, B> {
         }
         self.snapshot.check()?;
         target.write(&dir.join(MARKER_NAME), &marker.encode()).await?;
+        if let Some(url) = store {
+            target.write(&dir.join(STORE_NAME), of_copy(url).as_bytes()).await?;
+        }
         // Write the superblock last, so that an incomplete directory does not open.
         target.sync_dir(dir).await?;
         target.write(&dir.join(SUPERBLOCK_NAME), &block).await?;

@@ -10,6 +10,7 @@ use thalweg_io::staging::StagingBackend;
 use crate::backup::marker::{MARKER_NAME, Marker};
 use crate::backup::{BackupError, Tree};
 use crate::files::names::file_number;
+use crate::files::store_record::STORE_NAME;
 use crate::ids::ShardId;
 use crate::manifest::{BACKUP_GENERATION, load_stored, manifest_name};
 use crate::recovery::recover::ShardPlace;
@@ -103,7 +104,7 @@ impl<'a, B: StagingBackend> Target<'a, B> {
             entries.retain(|entry| Path::new(&entry.name) != place.dir);
             entries.extend(tree.list(&dir).await?.into_iter().filter(|it| file_number(&it.name).is_none()));
         }
-        let known = [SUPERBLOCK_NAME, MARKER_NAME, LOCK_FILE, &manifest_name(BACKUP_GENERATION)];
+        let known = [SUPERBLOCK_NAME, MARKER_NAME, STORE_NAME, LOCK_FILE, &manifest_name(BACKUP_GENERATION)];
         match entries.iter().find(|entry| !known.contains(&entry.name.as_str())) {
             Some(other) => Err(refuse(&format!("it has {:?}, which is no part of a backup", other.name))),
             None => Ok(Some(marker)),

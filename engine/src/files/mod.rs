@@ -2,3 +2,4 @@
 
 pub(crate) mod names;
 pub(crate) mod reread;
+pub(crate) mod store_record;

@@ -174,6 +174,10 @@ pub enum AppendError {
     /// open. Nothing was written.
     #[error("the upload backlog is at its limit, and uploads have stopped: {0}")]
     UploadsStopped(Arc<str>),
+    /// The partition is tiered, and the data directory does not own its object store, so new records could
+    /// take offsets that the store already has. Nothing was written. The message names the ways out.
+    #[error("{0}")]
+    NotOwner(Arc<str>),
     /// Returned by `close`: the object store is not up to date. Every acknowledged record is stored, and the
     /// next opening with the store uploads the rest.
     #[error("acknowledged records are safe on disk, but the object store is not up to date: {0}")]

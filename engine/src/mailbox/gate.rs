@@ -93,9 +93,17 @@ pub(crate) struct UploadGate {
     inner: Mutex<Inner>,
     /// A copy of `full` and `stopped` for the shards, which must not wait for `inner`.
     refused: Mutex<Option<(FxHashSet<PartitionId>, AppendError)>>,
+    /// Why all tiered partitions refuse appends. The flag spares an owner's appends the lock.
+    not_owner: (AtomicBool, Mutex<Option<Arc<str>>>),
 }
 
 impl UploadGate {
+    pub(crate) fn set_not_owner(&self, reason: Option<Arc<str>>) {
+        let mut held = lock(&self.not_owner.1);
+        self.not_owner.0.store(reason.is_some(), Ordering::Release);
+        *held = reason;
+    }
+
     /// Calls `release` now, or once the request may go on.
     pub(crate) fn pass(&self, passage: Passage, release: Release) {
         lock(&self.inner).send_or_hold(passage, release);
@@ -163,6 +171,20 @@ impl Mailbox {
     pub(crate) fn active_gate(&self) -> Option<&UploadGate> {
         let gate = self.gate.get()?;
         (gate.is_active.load(Ordering::Acquire) && !self.origin.is_inherited()).then_some(&**gate)
+    }
+
+    /// Why the data directory does not own its store. None for an owner, and for a log without a store.
+    #[inline]
+    pub(crate) fn not_owner(&self) -> Option<Arc<str>> {
+        let (is_set, reason) = &self.gate.get()?.not_owner;
+        if is_set.load(Ordering::Acquire) { lock(reason).clone() } else { None }
+    }
+
+    /// Refuses records for a tiered partition of a directory that does not own its store.
+    #[inline]
+    pub(crate) fn check_owner(&self, is_tiered: bool) -> Result<(), AppendError> {
+        let reason = if is_tiered { self.not_owner() } else { None };
+        reason.map_or(Ok(()), |reason| Err(AppendError::NotOwner(reason)))
     }
 
     /// Refuses a new append that would wait, while those that wait hold too much memory. Call it before

@@ -71,7 +71,7 @@ pub struct RemoteFetch {
     local_start: Offset,
     end: Offset,
     rate_min: Option<u64>,
-    /// The name of a partition of a read-only log.
+    /// The partition's name, if the log only reads its store.
     viewed: Option<Arc<str>>,
     is_end_hidden: bool,
     compacted: Compacted,
@@ -228,7 +228,7 @@ impl RemoteFetch {
         self.viewed.is_some() && offset >= self.local_start
     }
 
-    /// The partition's name. None unless the log is read-only.
+    /// The partition's name. None unless the log only reads its store.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.viewed.as_deref()

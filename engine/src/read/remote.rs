@@ -62,7 +62,7 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
         return None;
     }
     let on_disk = response(&state, partition, &request);
-    let viewed = core.is_read_only.then(|| partition.name.clone());
+    let viewed = (core.is_read_only || archived.is_some()).then(|| partition.name.clone());
     match kept.take(request, &core.mailbox, &on_disk, core.scheduler.read_rate_min(), viewed) {
         Ok(fetch) => {
             let by = kept.by.clone();

@@ -45,7 +45,11 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             slot.fill(Some(()));
         }
         QueryRequest::Archive(archive, slot) => {
-            core.state_mut().archive = Some(archive);
+            let mut state = core.state_mut();
+            (state.archive, state.remote_log) = (Some(archive), None);
+            for id in std::mem::take(&mut state.remote_ranges).into_keys() {
+                state.publish_first_offset(id);
+            }
             slot.fill(Some(()));
         }
         QueryRequest::Listing(listing, slot) => {

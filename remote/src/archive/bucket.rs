@@ -7,11 +7,11 @@ use thalweg::{Engine, Partition, PartitionInfo};
 use thalweg_io::fork::ProcessLocal;
 use tokio::time::{Instant, sleep};
 
+use crate::opening::{OpenError, absolute_url};
 use crate::store::{self, ObjectStore};
 use crate::threads::{Threads, block_on};
 use crate::tier::TierError;
 use crate::tier::read_only::{Client, MANIFEST_AGE_MAX, ReadOnlyTier, is_latest};
-use crate::tiered::{OpenError, absolute_url};
 
 /// Why an [`Archive`] cannot be opened or refreshed.
 #[derive(Debug, thiserror::Error)]

@@ -3,17 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::{OpenArchive, RemoteFetch, RemoteLog, ViewExt, set_default_archive, store_url};
+use thalweg::internal::{
+    OpenArchive, RemoteFetch, RemoteLog, StoreRecord, StoreRole, ViewExt, set_default_archive, store_url,
+};
 use thalweg::{AttachError, LogView, Offset, PartitionId};
 use thalweg_io::mutex::lock;
 
 use super::bucket::open_store;
 use super::stored_ranges::StoredRanges;
+use crate::opening::absolute_url;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
-use crate::tier::manifest::local_copy::last_copied;
+use crate::tier::manifest::local_copy::{MANIFEST_COPY, last_copied};
 use crate::tier::read_only::{Client, ReadOnlyTier};
-use crate::tiered::{MANIFEST_COPY, absolute_url};
 
 /// As [`LogView::open`], but the view also reads the records that have left the disk, from the store that the
 /// data directory has recorded. Credentials come from the cloud's usual sources, and need to allow only
@@ -92,7 +94,7 @@ impl Source {
         set_default_archive(self.opener());
     }
 
-    fn opener(self) -> OpenArchive {
+    pub(crate) fn opener(self) -> OpenArchive {
         Arc::new(move |data_dir, identity| {
             let (source, data_dir) = (self.clone(), data_dir.to_owned());
             let stored = Mutex::new(StoredRanges::new(data_dir.join(MANIFEST_COPY), identity));
@@ -139,8 +141,9 @@ impl LazyTier {
             (Source::Recorded, None) => return Ok(None),
         };
         let copied = last_copied(&self.data_dir.join(MANIFEST_COPY))?;
-        let (tier, threads) =
-            ReadOnlyTier::start(store, Client::Directory { identity: self.identity, copied })?;
+        let is_owner = StoreRecord::read(&self.data_dir)?.is_none_or(|it| it.role == StoreRole::Owner);
+        let client = Client::Directory { identity: self.identity, copied, is_owner };
+        let (tier, threads) = ReadOnlyTier::start(store, client)?;
         *started = Some(Started { tier: tier.clone(), recorded, _threads: threads });
         Ok(Some(tier))
     }

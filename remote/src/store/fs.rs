@@ -10,6 +10,7 @@ mod drafts;
 mod folders;
 mod journal;
 mod journaled;
+mod mount;
 mod place;
 mod record;
 mod walk;
@@ -23,6 +24,8 @@ use bytes::Bytes;
 
 use self::journal::Journal;
 use self::journaled::Journaled;
+use self::mount::Mount;
+pub(crate) use self::mount::MountCheck;
 use self::place::FileStore;
 use super::multipart::staged;
 use super::{Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture, name};
@@ -69,6 +72,11 @@ impl Folder {
     /// Opens an existing store, and changes nothing in it.
     pub(super) fn open_read_only(root: &Path) -> io::Result<Self> {
         Self::with(root, Arc::new(FileStore::open_read_only(root)?))
+    }
+
+    /// A store that is opened by its requests, each of which fails while `check` does.
+    pub(super) fn open_on_demand(root: &Path, check: MountCheck) -> io::Result<Self> {
+        Self::with(root, Arc::new(Mount::new(root, check)))
     }
 
     /// Opens a store on a log's own disk, where each sync may delay a commit. A small object becomes a record

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
+use super::fs::MountCheck;
 use super::{Folder, Memory, ObjectStore};
 
 /// The options of a store that are too secret for its URL.
@@ -173,9 +174,17 @@ pub(crate) fn open_read_only(url: &str) -> Result<Arc<dyn ObjectStore>, OpenErro
     }
 }
 
+/// As [`open`], but a directory need not be there yet, and only a write that `check` allows creates it.
+pub(crate) fn open_on_demand(url: &str, check: MountCheck) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    match url.strip_prefix("file://") {
+        Some(path) => open_folder(path, |root| Folder::open_on_demand(root, check)),
+        None => open(url, &StoreOptions::default()),
+    }
+}
+
 fn open_folder(
     path: &str,
-    open: fn(&Path) -> std::io::Result<Folder>,
+    open: impl FnOnce(&Path) -> std::io::Result<Folder>,
 ) -> Result<Arc<dyn ObjectStore>, OpenError> {
     let place = |reason: &str| Err(OpenError::Place { scheme: "file", reason: reason.to_owned() });
     if !path.starts_with('/') {

@@ -127,7 +127,16 @@ impl Context {
         let published = self.ranges.publish_all(self.store.url()).await;
         self.standing.in_doubt.store(published.is_err(), Ordering::Release);
         self.standing.owns.store(true, Ordering::Release);
-        published
+        published?;
+        self.confirm_claim();
+        Ok(())
+    }
+
+    /// Tells a program's directory that the store has accepted it.
+    pub(crate) fn confirm_claim(&self) {
+        if let Some(claim) = self.shared.claim.as_ref().filter(|_| !self.shared.fatal.initialized()) {
+            claim.confirm();
+        }
     }
 
     /// Names for a job's objects. The process takes a new epoch if the manifest accepts no more numbers of
@@ -213,10 +222,13 @@ impl Context {
             self.standing.in_doubt.store(true, Ordering::Release);
             self.shared.failed(&error);
         }
-        if matches!(error, TierError::Older { .. } | TierError::Superseded { .. } | TierError::InUse { .. }) {
-            _ = self.shared.outdated.set(error.clone());
-        } else if error.is_fatal() {
+        if error.is_fatal() || self.shared.claim.is_some() && error.denies_ownership() {
             self.shared.stop(&error);
+        } else if matches!(
+            error,
+            TierError::Older { .. } | TierError::Superseded { .. } | TierError::InUse { .. }
+        ) {
+            _ = self.shared.outdated.set(error.clone());
         }
         error
     }

@@ -1,5 +1,7 @@
 //! Errors of tiered storage.
 
+use std::sync::Arc;
+
 use thalweg::detail::FileNumber;
 use thalweg::{FetchError, Offset};
 
@@ -136,6 +138,9 @@ pub enum TierError {
     /// The cursors of subscriptions cannot be read from the log for an upload, or stored in it by a recovery.
     #[error("cannot copy the cursors of subscriptions between the log and its store: {0}")]
     Cursors(String),
+    /// A program's data directory does not own its store. The message names the ways out.
+    #[error("{0}")]
+    NotOwner(Arc<str>),
     /// Tiered storage has been stopped.
     #[error("tiered storage has been stopped")]
     Stopped,
@@ -164,6 +169,13 @@ impl TierError {
             }
             other => matches!(other, TierError::Lease(_)),
         }
+    }
+
+    /// Whether the store shows that it holds another log, or is newer than the data directory. A store that
+    /// lacks something shows neither: its mount or its objects may come back.
+    pub(crate) fn denies_ownership(&self) -> bool {
+        use TierError::{Fenced, Older, Shorter, Superseded};
+        matches!(self, Fenced { .. } | Older { .. } | Superseded { .. } | Shorter { .. })
     }
 
     /// Whether the error stops the worker.

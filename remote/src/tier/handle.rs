@@ -13,8 +13,9 @@ use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-pub(crate) use self::embedded::embed;
-pub use self::embedded::{maintain, status, upload};
+pub(crate) use self::closing::NOTE_NAME as GARBAGE_NAME;
+pub use self::embedded::{Attachment, maintain, status, upload};
+pub(crate) use self::embedded::{embed, end_with_engine, stop_embedded};
 pub use self::ext::TierExt;
 pub use self::start::{Ownership, StartError, open_tier};
 use super::commands::{Job, Submitter};

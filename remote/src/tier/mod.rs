@@ -27,6 +27,7 @@
 //! The tasks run on two threads of their own, because the HTTP and TLS libraries need tokio. Those threads
 //! avoid the shards' cores and yield often, so as not to delay the kernel threads that complete commits.
 
+pub(crate) mod claim;
 mod commands;
 mod committer;
 pub(crate) mod config;

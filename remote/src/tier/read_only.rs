@@ -44,7 +44,8 @@ const MISSING_MAX: usize = 1024;
 /// Whose fetches the tier serves.
 pub(crate) enum Client {
     /// A view of the data directory with this identity, whose copy of the manifest has reached this version.
-    Directory { identity: u128, copied: u64 },
+    /// A directory that does not own the store may end before it, and still shares its oldest records.
+    Directory { identity: u128, copied: u64, is_owner: bool },
     /// A log without files, which is shown the manifest's partitions.
     Stored(StoredLog),
 }
@@ -195,7 +196,7 @@ impl ReadOnlyTier {
             (catalog.number, catalog.owner)
         };
         let url = self.url();
-        if let Client::Directory { identity, copied } = self.0.client
+        if let Client::Directory { identity, copied, .. } = self.0.client
             && (owner != identity || number < copied)
         {
             // A log that has committed nothing yet has only recorded its start.
@@ -222,8 +223,11 @@ impl ReadOnlyTier {
         let (Range { start: local_start, end: log_end }, name) = (fetch.on_disk(), &meta.name);
         // A view is refreshed once for each read. Compaction may have removed a value whose successor the
         // view lacks, so then it has to keep up with the store.
-        let checks_end =
-            matches!(self.0.client, Client::Directory { .. }) && (meta.config.compact || !fetch.continues());
+        let checks_end = match self.0.client {
+            Client::Directory { is_owner: true, .. } => meta.config.compact || !fetch.continues(),
+            Client::Directory { .. } => meta.config.compact && !fetch.is_probe(),
+            Client::Stored(_) => false,
+        };
         let (fetch, reason) = if fetch.name() != Some(name) {
             (fetch, format!("has the partition {name:?} under this id, so it holds another copy of the log"))
         } else if end < local_start {

@@ -15,6 +15,8 @@ use tokio::time::timeout;
 use super::error::TierError;
 use crate::store::{ObjectStore, StoreError};
 
+/// The prefix of the starts of all directories.
+pub(crate) const STARTS: &str = "starts/";
 /// An object that stays does no harm, and the next start deletes it.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -77,7 +79,7 @@ impl Starts {
     /// Those of the directory with this identity, which keeps its own objects in `local`.
     #[must_use]
     pub fn new(local: Arc<dyn ObjectStore>, identity: u128) -> Starts {
-        Starts { local, prefix: format!("starts/{identity:032x}/") }
+        Starts { local, prefix: format!("{STARTS}{identity:032x}/") }
     }
 
     async fn list(&self, store: &dyn ObjectStore) -> Result<Vec<String>, StoreError> {
@@ -176,10 +178,18 @@ impl StartGuard {
         Ok(StartGuard { starts: Starts::new(copy, identity), check, is_new, is_recorded: false })
     }
 
+    /// For a program, whose copy is always in its data directory. An empty one proves that the directory has
+    /// not made the store's starts.
+    pub(crate) fn of_program(copy: Arc<dyn ObjectStore>, identity: u128) -> StartGuard {
+        StartGuard { starts: Starts::new(copy, identity), check: None, is_new: false, is_recorded: false }
+    }
+
+    pub(crate) async fn check_starts(&self, store: &dyn ObjectStore) -> Result<(), TierError> {
+        if self.is_new { Ok(()) } else { self.starts.check(store).await }
+    }
+
     pub(crate) async fn check(&self, store: &Arc<dyn ObjectStore>) -> Result<(), TierError> {
-        if !self.is_new {
-            self.starts.check(&**store).await?;
-        }
+        self.check_starts(&**store).await?;
         if let Some(check) = &self.check { check(store.clone()).await } else { Ok(()) }
     }
 

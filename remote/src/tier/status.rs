@@ -12,6 +12,7 @@ use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
+use super::claim::Claim;
 use super::config::{KeyCompaction, TierConfig};
 use super::error::TierError;
 use super::health::Health;
@@ -60,6 +61,9 @@ pub struct TierStatus {
     pub last_failure: Option<String>,
     /// Another owner has taken over the store, and uploads have stopped.
     pub fenced: bool,
+    /// Whether the data directory owns the store, as far as it knows. If a program's directory does not, its
+    /// tiered partitions take no appends, and `last_failure` says why.
+    pub is_owner: bool,
 }
 
 /// What a shard has on disk only.
@@ -119,6 +123,8 @@ pub(crate) struct Shared {
     /// Set if an engine owns the tier. The partitions' settings alone then decide what the store keeps, and
     /// appends wait at the limits of these settings.
     pub embedded: OnceLock<TierConfig>,
+    /// None unless the tier is that of a program's [`open`](crate::open).
+    pub claim: Option<Arc<Claim>>,
     /// Set when a log that has started during an outage turns out to be older than its store.
     pub outdated: SetOnce<TierError>,
     /// The error that has stopped all tasks.
@@ -154,6 +160,10 @@ impl Written {
 }
 
 impl Shared {
+    pub(crate) fn with_claim(self, claim: Option<Arc<Claim>>) -> Shared {
+        Shared { claim, ..self }
+    }
+
     pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
         Shared { roles, ..Shared::default() }
     }
@@ -358,6 +368,9 @@ impl Shared {
 
     /// Stops uploads and maintenance permanently.
     pub(crate) fn stop(&self, fatal: &TierError) {
+        if let Some(claim) = self.claim.as_ref().filter(|_| fatal.denies_ownership()) {
+            claim.lose();
+        }
         lock(&self.counters).status.fenced |=
             matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_));
         if self.fatal.set(fatal.clone()).is_ok() {
@@ -389,6 +402,7 @@ impl Shared {
             object_bytes: catalog.object_bytes(),
             backlog_age_ms: counted.backlog_age_ms(),
             pressure,
+            is_owner: !counted.status.fenced && !self.outdated.initialized(),
             ..counted.status.clone()
         }
     }

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use thalweg::detail::EraseOptions;
+use thalweg::internal::LogExt;
 use thalweg::{AppendError, Config, ControlError, Engine, Offset, Partition, PartitionConfig, Record};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tier::read_catalog_root;
-use thalweg_remote::internal::tiered::{MANIFEST_COPY, attach_store, record_store};
+use thalweg_remote::internal::tiered::{Attachment, MANIFEST_COPY, record_store};
 use thalweg_remote::store::{Failure, Folder, StoreError, StoreFuture};
 use thalweg_remote::subscriptions::{Cursors, LogError, Subscription};
 use thalweg_remote::tier::{TierConfig, recover};
@@ -73,7 +74,8 @@ impl Hook for Over {
 /// Gives an open log its store, and returns the link between them.
 fn connect(root: &Path, engine: &mut Engine, tier: TierConfig) -> Arc<Link> {
     let link = Arc::new(Link::default());
-    attach_store(engine, &url(root), Hooked::new(store(root), Over(link.clone())), tier).unwrap();
+    let attachment = Attachment::new(engine.data_dir().unwrap(), &url(root), tier).unwrap();
+    Attachment { store: Hooked::new(store(root), Over(link.clone())), ..attachment }.attach(engine).unwrap();
     link
 }
 

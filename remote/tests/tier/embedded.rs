@@ -18,7 +18,7 @@ use thalweg_io::isolation::ran_in_child;
 use thalweg_io::slow_disk;
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tier::read_catalog_root;
-use thalweg_remote::internal::tiered::{absolute_url, attach_store};
+use thalweg_remote::internal::tiered::{Attachment, absolute_url};
 use thalweg_remote::store::{Failure, Folder, ObjectStore, StoreError, StoreFuture};
 use thalweg_remote::tier::{TierConfig, TierError, recover};
 use thalweg_remote::{attach_recorded, maintain, open, open_with, status, upload};
@@ -26,38 +26,38 @@ use thalweg_remote::{attach_recorded, maintain, open, open_with, status, upload}
 use crate::tier::kills::{self, Deadly};
 use crate::tier::world::{PATIENCE, asked, block_on, new_folder, value};
 
-fn config(root: &Path) -> Config {
+pub(super) fn config(root: &Path) -> Config {
     Config::small(root.join("data")).with_shards(2)
 }
 
-fn url(root: &Path) -> String {
+pub(super) fn url(root: &Path) -> String {
     format!("file://{}/store", root.display())
 }
 
-fn store(root: &Path) -> Arc<Folder> {
+pub(super) fn store(root: &Path) -> Arc<Folder> {
     Arc::new(Folder::open(&root.join("store")).unwrap())
 }
 
-fn opened(root: &Path) -> Engine {
+pub(super) fn opened(root: &Path) -> Engine {
     open_with(config(root), &url(root), asked()).unwrap()
 }
 
-fn hooked(root: &Path, hook: impl Hook, tier: TierConfig) -> Engine {
-    let mut engine = Engine::open(config(root)).unwrap();
-    attach_store(&mut engine, &url(root), Hooked::new(store(root), hook), tier).unwrap();
-    engine
+pub(super) fn hooked(root: &Path, hook: impl Hook, tier: TierConfig) -> Engine {
+    let attachment = Attachment::new(&root.join("data"), &url(root), tier).unwrap();
+    let attachment = Attachment { store: Hooked::new(store(root), hook), ..attachment };
+    attachment.open(|| Engine::open(config(root))).unwrap()
 }
 
-fn tiered() -> PartitionConfig {
+pub(super) fn tiered() -> PartitionConfig {
     PartitionConfig { tiered: true, ..PartitionConfig::default() }
 }
 
-fn fill(partition: &Partition, offsets: std::ops::Range<u64>) {
+pub(super) fn fill(partition: &Partition, offsets: std::ops::Range<u64>) {
     partition.append_blocking(Vec::from_iter(offsets.map(|at| Record::new(value("p", at))))).unwrap();
 }
 
 /// The offsets of all records, each of which must have its value.
-fn offsets(partition: &Partition) -> Vec<u64> {
+pub(super) fn offsets(partition: &Partition) -> Vec<u64> {
     let records = partition.read(ReadFrom::Earliest).to_end().records().map(Result::unwrap);
     let check = |(at, record): (Offset, Record)| {
         assert_eq!(record.value.unwrap(), value("p", at.0));
@@ -94,7 +94,7 @@ fn one_record_of_backlog() -> TierConfig {
     TierConfig { backlog_bytes_max: 1, ..asked() }
 }
 
-fn until(what: &str, holds: impl Fn() -> bool) {
+pub(super) fn until(what: &str, holds: impl Fn() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < PATIENCE, "{what}");
@@ -109,7 +109,7 @@ fn full(root: &Path, outage: &Outage) -> (Engine, [Partition; 3]) {
     engine.create("p", tiered()).map(|it| fill(&it, 0..1)).unwrap();
     engine.create("local", PartitionConfig::default().with_tiered(false)).unwrap();
     engine.create("q", tiered()).map(|it| fill(&it, 0..1)).unwrap();
-    engine.close().unwrap();
+    assert!(matches!(engine.close(), Err(AppendError::NotUploaded(_))));
     outage.set(true);
     let engine = hooked(root, outage.clone(), one_record_of_backlog());
     let partitions = ["p", "q", "local"].map(|name| engine.partition(name).unwrap());
@@ -298,21 +298,6 @@ fn an_appender_opens_after_the_appends_that_wait_and_may_be_cancelled() {
 }
 
 #[test]
-fn a_copy_gets_the_store_only_once_its_original_is_gone() {
-    let dir = new_folder();
-    let [first, data, copy] = ["first", "data", "copy"].map(|name| dir.path().join(name));
-    let open_at = |path: &Path| open(Config::small(path).with_shards(2), &url(dir.path()));
-    open_at(&first).unwrap().close().unwrap();
-    std::fs::rename(&first, &data).unwrap();
-    open_at(&data).unwrap().close().unwrap();
-    assert!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
-    let error = open_at(&copy).unwrap_err().to_string();
-    assert!(error.contains("its original still uses"), "{error}");
-    std::fs::rename(&data, &first).unwrap();
-    open_at(&copy).unwrap().close().unwrap();
-}
-
-#[test]
 fn a_node_of_a_cluster_is_refused() {
     let dir = new_folder();
     drop(Engine::open(config(dir.path())).unwrap());
@@ -343,37 +328,11 @@ fn appends_fail_instead_of_waiting_once_another_log_has_the_store() {
     let copy = Arc::new(Folder::open(&dir.path().join("copy")).unwrap());
     block_on(recover(&heir, store(dir.path()), copy, |_, _| ())).unwrap();
     outage.set(false);
-    assert!(matches!(upload(&engine), Err(TierError::Fenced { .. })));
-    assert!(matches!(waiting.wait(), Err(AppendError::UploadsStopped(_))));
+    assert!(matches!(upload(&engine), Err(TierError::NotOwner(_))));
+    assert!(matches!(waiting.wait(), Err(AppendError::NotOwner(_))));
     let both = engine.append_atomic(vec![(p, "a".into()), (local.clone(), "b".into())]);
-    assert!(matches!(both.wait(), Err(AppendError::UploadsStopped(_))));
+    assert!(matches!(both.wait(), Err(AppendError::NotOwner(_))));
     fill(&local, 0..1);
-}
-
-#[test]
-fn a_store_may_move_but_is_not_shared_or_replaced() {
-    let dir = new_folder();
-    let refused = |config, url: &str| open(config, url).unwrap_err().to_string();
-    let engine = opened(dir.path());
-    assert!(refused(Config::small(dir.path().join("second")), &url(dir.path())).contains("thalweg recover"));
-    fill(&engine.create("p", tiered()).unwrap(), 0..10);
-    engine.backup(dir.path().join("backup")).wait().unwrap();
-    engine.close().unwrap();
-    let moved = format!("{}-moved", url(dir.path()));
-    assert!(refused(config(dir.path()), &format!("{moved}-not")).contains("thalweg tier begin"));
-    assert_eq!(store_url(dir.path().join("data")).unwrap(), Some(url(dir.path())));
-    std::fs::rename(dir.path().join("store"), dir.path().join("store-moved")).unwrap();
-    open(config(dir.path()), &moved).unwrap().close().unwrap();
-    assert_eq!(store_url(dir.path().join("data")).unwrap().as_ref(), Some(&moved));
-
-    let restored = dir.path().join("restored");
-    thalweg::restore(dir.path().join("backup"), &restored).unwrap();
-    assert_eq!(store_url(&restored).unwrap(), None);
-    let config = || Config::small(&restored).with_shards(2);
-    assert!(refused(config(), &moved).contains("thalweg tier accept"));
-    std::fs::copy(dir.path().join("data/STORE"), restored.join("STORE")).unwrap();
-    let error = attach_recorded(&mut Engine::open(config()).unwrap(), asked()).unwrap_err();
-    assert!(error.to_string().contains("was copied"), "{error}");
 }
 
 #[test]

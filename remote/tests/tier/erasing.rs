@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use thalweg::detail::{EraseError, EraseOptions, Remains};
 use thalweg::{Config, Engine, Offset, Partition, PartitionConfig, ReadFrom, Record, SharedReader};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
-use thalweg_remote::internal::tiered::attach_store;
+use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder, Operation, StoreError, StoreFuture};
 use thalweg_remote::subscriptions::Cursors;
 use thalweg_remote::tier::TierConfig;
@@ -66,7 +66,8 @@ fn opened(root: &Path) -> Engine {
 fn hooked(root: &Path, hook: impl Hook) -> Engine {
     let mut engine = Engine::open(config(root)).unwrap();
     let store = Arc::new(Folder::open(&root.join("store")).unwrap());
-    attach_store(&mut engine, &url(root), Hooked::new(store, hook), patient()).unwrap();
+    let attachment = Attachment::new(&root.join("data"), &url(root), patient()).unwrap();
+    Attachment { store: Hooked::new(store, hook), ..attachment }.attach(&mut engine).unwrap();
     engine
 }
 
@@ -272,7 +273,9 @@ impl Hook for Faulty {
 fn it_fails_during_an_outage_or_without_the_tier_and_later_finds_an_orphan() {
     let (dir, store) = (new_folder(), Faulty::default());
     let engine = hooked(dir.path(), store.clone());
-    engine.create(&marker(1), tiered()).unwrap().append_blocking(marker(2)).unwrap();
+    let p = engine.create(&marker(1), tiered()).unwrap();
+    upload(&engine).unwrap();
+    p.append_blocking(marker(2)).unwrap();
     store.loses_responses.store(true, Ordering::SeqCst);
     upload(&engine).unwrap_err();
     assert!(stored(&dir.path().join("store")).contains_key(&marker(2)));

@@ -30,7 +30,7 @@ const PASS_TIME_MAX: Duration = Duration::from_mins(1);
 /// How often a close looks at its timeout, and at the progress of uploads.
 const RECHECK: Duration = Duration::from_millis(100);
 
-const NOTE_NAME: &str = "STORE-GARBAGE";
+pub(crate) const NOTE_NAME: &str = "STORE-GARBAGE";
 
 #[derive(Serialize, Deserialize)]
 struct Note {

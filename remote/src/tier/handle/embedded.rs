@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::{LogExt, OwnedTier, own_tier};
+use thalweg::internal::{LogExt, OwnedTier, StoreRecord, StoreRole, own_tier};
 use thalweg::{AppendError, Engine, Log};
 use thalweg_io::mutex::lock;
 use thalweg_io::signals;
@@ -12,12 +12,44 @@ use tokio::time::Instant;
 
 use super::Tier;
 use super::closing::Run;
+use crate::store::ObjectStore;
 use crate::threads::block_on;
 use crate::tier::commands::Job;
+use crate::tier::config::TierConfig;
 use crate::tier::error::TierError;
 use crate::tier::maintenance::task as maintenance;
+use crate::tier::manifest::local_copy::{MANIFEST_COPY, read_copied};
 use crate::tier::status::TierStatus;
 use crate::tier::upload::backlog::measure;
+
+/// A data directory, and the store that a program gives it.
+#[derive(Clone)]
+pub struct Attachment {
+    /// The store's URL, as the directory records it.
+    pub url: String,
+    /// The store.
+    pub store: Arc<dyn ObjectStore>,
+    /// The settings of the tier.
+    pub config: TierConfig,
+    /// The absolute path of the data directory.
+    pub data_dir: PathBuf,
+}
+
+/// A log's extension.
+#[derive(Default)]
+struct Attached(Mutex<Option<Attachment>>);
+
+impl Attachment {
+    /// That of an open log, if it has a store.
+    #[must_use]
+    pub fn of(log: &Log) -> Option<Attachment> {
+        lock(&log.extension::<Attached>().0).clone()
+    }
+
+    pub(crate) fn set(log: &Log, attachment: Option<Attachment>) {
+        *lock(&log.extension::<Attached>().0) = attachment;
+    }
+}
 
 /// A log's extension. Callers only borrow the tier, so that none keeps it running after the engine.
 #[derive(Default)]
@@ -31,21 +63,33 @@ fn with_tier<T>(log: &Log, ask: impl FnOnce(&Tier) -> T) -> Option<T> {
     lock(&log.extension::<Running>().0).as_ref().map(ask)
 }
 
-/// The upload backlog, the counters and the last error of a log that was [opened](crate::open) with a store.
-/// None if it has no store, or is closed. It sends no request, and the backlog is up to 2 s old.
+/// Whether the directory owns its store, the upload backlog, the counters and the last error of a log that
+/// was [opened](crate::open) with a store. None if it has no store, or is closed. It sends no request, and
+/// the backlog is up to 2 s old. A directory that was not the owner at its opening has no counters.
 #[must_use]
 pub fn status(log: &Log) -> Option<TierStatus> {
-    with_tier(log, Tier::status)
+    let of_reader =
+        || Some(TierStatus { store: Attachment::of(log)?.store.url().to_owned(), ..Default::default() });
+    let status = with_tier(log, Tier::status).or_else(of_reader)?;
+    let Some(reason) = log.tiered_refusal() else { return Some(TierStatus { is_owner: true, ..status }) };
+    Some(TierStatus { is_owner: false, fenced: true, last_failure: Some(reason.to_string()), ..status })
+}
+
+/// Gives the error of a directory that does not own its store one variant, however it has found that out.
+fn explain(log: &Log, error: TierError) -> TierError {
+    let is_denied = error.denies_ownership() || matches!(error, TierError::Stopped) && log.ended().is_none();
+    is_denied.then(|| log.tiered_refusal()).flatten().map_or(error, TierError::NotOwner)
 }
 
 /// Uploads all durable records of a log that was [opened](crate::open) with a store, and blocks until the
 /// store has them. During an outage, it fails when the retries of a request end, after 90 s.
 ///
 /// # Errors
-/// [`TierError`]; the records stay on disk. [`TierError::Stopped`] if the log has no store, or is closed.
+/// [`TierError`]; the records stay on disk. [`TierError::NotOwner`] if the directory does not own its store.
+/// [`TierError::Stopped`] if the log has no store, or is closed.
 pub fn upload(log: &Log) -> Result<(), TierError> {
-    let uploader = with_tier(log, |tier| tier.commands.0.clone()).ok_or(TierError::Stopped)?;
-    block_on(uploader.submit(Job::Flush))
+    let uploader = with_tier(log, |tier| tier.commands.0.clone()).ok_or(TierError::Stopped);
+    uploader.and_then(|it| block_on(it.submit(Job::Flush))).map_err(|error| explain(log, error))
 }
 
 /// Applies `store_retention`, deletions and compaction to the store now, and blocks until that is done.
@@ -54,31 +98,69 @@ pub fn upload(log: &Log) -> Result<(), TierError> {
 /// # Errors
 /// As [`upload`].
 pub fn maintain(log: &Log) -> Result<(), TierError> {
-    let maintainer = with_tier(log, |tier| tier.commands.1.clone()).ok_or(TierError::Stopped)?;
-    block_on(maintainer.submit(maintenance::Job::Pass))
+    let maintainer = with_tier(log, |tier| tier.commands.1.clone()).ok_or(TierError::Stopped);
+    maintainer.and_then(|it| block_on(it.submit(maintenance::Job::Pass))).map_err(|error| explain(log, error))
 }
 
-/// Hands a tier that has just started to its engine.
-pub(crate) fn embed(engine: &mut Engine, tier: Tier, data_dir: PathBuf) {
-    let (log, shared) = (engine.log().clone(), tier.shared.clone());
+/// Makes the engine's close end the tier that its log has by then.
+pub(crate) fn end_with_engine(engine: &mut Engine, data_dir: PathBuf) {
+    let log = engine.log().clone();
+    own_tier(engine, Box::new(Run { log, data_dir, opened_at: Instant::now() }));
+}
+
+/// Hands a tier that has just started to its log.
+pub(crate) fn embed(log: &Log, tier: Tier) {
+    let (measured, shared) = (log.clone(), tier.shared.clone());
     shared.embedded.get_or_init(|| tier.config.clone());
-    own_tier(engine, Box::new(Run { log: log.clone(), data_dir, opened_at: Instant::now() }));
     // The backlog may be at its limit already.
-    block_on(tier.on_own_threads(async move { drop(measure(&log, &shared).await) }));
-    *lock(&engine.extension::<Running>().0) = Some(tier);
+    block_on(tier.on_own_threads(async move { drop(measure(&measured, &shared).await) }));
+    *lock(&log.extension::<Running>().0) = Some(tier);
+}
+
+/// Ends the log's tier without a last upload, and lets go of the appends that wait for it.
+pub(crate) fn stop_embedded(log: &Log) {
+    let tier = lock(&log.extension::<Running>().0).take();
+    drop_and_wait(tier);
+    log.hold_appends(std::iter::empty(), None);
+}
+
+fn drop_and_wait(tier: impl Send + 'static) {
+    if Handle::try_current().is_ok() {
+        // Inside a runtime, the drop would not wait for the threads that write to the data directory.
+        let dropping = signals::blocked(|| std::thread::Builder::new().spawn(move || drop(tier)));
+        drop(dropping.map(std::thread::JoinHandle::join));
+    }
+}
+
+impl Run {
+    /// Without a tier, a close fails if the directory has appended records that it never uploaded. Those of a
+    /// copy are its original's to upload.
+    fn check_without_tier(&self) -> Result<(), Arc<str>> {
+        let record = StoreRecord::read(&self.data_dir).map_err(|error| error.to_string())?;
+        if record.is_none_or(|it| it.role == StoreRole::Copy) {
+            return Ok(());
+        }
+        let known = read_copied(&self.data_dir.join(MANIFEST_COPY)).unwrap_or_default();
+        let mut on_disk =
+            (0..self.log.shards()).flat_map(|it| self.log.untiered(it).wait().unwrap_or_default());
+        if on_disk.all(|it| known.of_id(it.partition).is_some_and(|entry| entry.end() >= it.to)) {
+            return Ok(());
+        }
+        Err(self.log.tiered_refusal().unwrap_or_else(|| TierError::Stopped.to_string().into()))
+    }
 }
 
 impl OwnedTier for Run {
     fn close(self: Box<Self>) -> Result<(), Arc<str>> {
-        let Some(tier) = lock(&self.log.extension::<Running>().0).take() else { return Ok(()) };
-        let tier = Arc::new(tier);
+        Attachment::set(&self.log, None);
+        let Some(tier) = lock(&self.log.extension::<Running>().0).take() else {
+            return self.check_without_tier();
+        };
+        let (tier, log) = (Arc::new(tier), self.log.clone());
         let closing = tier.clone();
         let closed = block_on(tier.on_own_threads(async move { self.finish(&closing).await }));
-        if Handle::try_current().is_ok() {
-            // Inside a runtime, the drop would not wait for the threads that write to the data directory.
-            let dropping = signals::blocked(|| std::thread::Builder::new().spawn(move || drop(tier)));
-            drop(dropping.map(std::thread::JoinHandle::join));
-        }
-        closed.unwrap_or_else(|| Err("the uploads were interrupted".to_owned())).map_err(Arc::from)
+        drop_and_wait(tier);
+        let closed = closed.unwrap_or_else(|| Err("the uploads were interrupted".to_owned()));
+        closed.map_err(|reason| log.tiered_refusal().unwrap_or_else(|| reason.into()))
     }
 }

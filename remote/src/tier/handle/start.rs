@@ -14,14 +14,15 @@ use super::Tier;
 use crate::reservation::Reservation;
 use crate::store::{CONCURRENT_REQUESTS, Deleter, ObjectStore};
 use crate::threads::{Threads, block_on};
-use crate::tier::commands::Commands;
+use crate::tier::claim::Claim;
+use crate::tier::commands::{Commands, Job, Submitter};
 use crate::tier::committer::Manifest;
 use crate::tier::config::{TierConfig, TierConfigError};
 use crate::tier::context::{Context, Standing};
 use crate::tier::error::TierError;
 use crate::tier::maintenance::erase::serve_erasures;
 use crate::tier::maintenance::holds::keep_finding_holds;
-use crate::tier::maintenance::task::Maintainer;
+use crate::tier::maintenance::task::{self as maintenance, Maintainer};
 use crate::tier::manifest::index::Index;
 use crate::tier::manifest::lease::{LeaseTerms, UploadLease};
 use crate::tier::manifest::log::ManifestLog;
@@ -62,6 +63,8 @@ pub enum Ownership {
         /// Whether it takes the store from another data directory.
         takes_over: bool,
     },
+    /// Its own, as with [`open`](crate::open).
+    Claimed(Arc<Claim>),
     /// Its own while it has a lease. Until that is granted, records wait on disk. Reads need no lease.
     Leased(LeaseTerms),
     /// That of several logs that replicate partitions and share the store. All give the same owner, and
@@ -97,6 +100,22 @@ async fn keep_deleting(deleter: Arc<Deleter>, shared: Arc<Shared>) {
     if let Err(panic) = catch_panic(deleter.run().map(Ok)).await {
         shared.stop(&panic);
     }
+}
+
+fn spawn_tasks(
+    cx: &Arc<Context>,
+    uploads: Commands<Job>,
+    passes: Commands<maintenance::Job>,
+    maintainer: Submitter<maintenance::Job>,
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(keep_deleting(cx.deleter.clone(), cx.shared.clone()));
+    tasks.spawn(keep_measuring(cx.log.clone(), cx.shared.clone()));
+    tasks.spawn(keep_finding_holds(cx.clone()));
+    tasks.spawn(Uploader::new(cx.clone()).run(uploads));
+    tasks.spawn(serve_erasures(cx.clone(), maintainer));
+    tasks.spawn(Maintainer::new(cx.clone()).run(passes));
+    tasks
 }
 
 /// As [`Tier::start`], for any kind of ownership, and without blocking. Any executor can await it. A log
@@ -199,17 +218,22 @@ impl Tier {
     ) -> Result<Tier, StartError> {
         config.validate()?;
         config = config.resolved();
+        let claim = if let Ownership::Claimed(claim) = &ownership { Some(claim.clone()) } else { None };
         let (owner, takes_over, terms, roles) = match ownership {
+            Ownership::Claimed(_) => (log.identity(), false, None, None),
             Ownership::Exclusive { takes_over } => (log.identity(), takes_over, None, None),
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
             Ownership::Shared(owner, roles) => (owner, false, None, Some(roles)),
         };
-        let is_shared = roles.is_some();
-        let mut manifest = open_manifest(&log, &store, copy, (owner, takes_over, is_shared), check).await?;
+        let as_whom = (owner, takes_over, roles.is_some());
+        let (mut manifest, trouble) = match (&claim, copy) {
+            (Some(claim), Some(copy)) => ManifestLog::open_claimed(store.clone(), copy, claim).await?,
+            (_, copy) => (open_manifest(&log, &store, copy, as_whom, check).await?, None),
+        };
         let started_offline = !manifest.has_met_store();
         manifest.lease =
             terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
-        let (catalog, shared) = (manifest.catalog().clone(), Arc::new(Shared::new(roles)));
+        let (catalog, shared) = (manifest.catalog().clone(), Arc::new(Shared::new(roles).with_claim(claim)));
         let deleter = Deleter::new(store.clone(), CONCURRENT_REQUESTS);
         let (manifest, committer) = Manifest::new(manifest, shared.clone(), deleter.clone());
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), config.cache_bytes / 2));
@@ -232,14 +256,9 @@ impl Tier {
             standing: Standing::default(),
         });
         cx.begin(takes_over).await?;
-        let mut tasks = JoinSet::new();
+        trouble.map_or_else(|| cx.confirm_claim(), |error| cx.shared.failed(&error));
+        let mut tasks = spawn_tasks(&cx, uploads, passes, maintainer.clone());
         tasks.spawn(committer);
-        tasks.spawn(keep_deleting(cx.deleter.clone(), cx.shared.clone()));
-        tasks.spawn(keep_measuring(cx.log.clone(), cx.shared.clone()));
-        tasks.spawn(keep_finding_holds(cx.clone()));
-        tasks.spawn(Uploader::new(cx.clone()).run(uploads));
-        tasks.spawn(serve_erasures(cx.clone(), maintainer.clone()));
-        tasks.spawn(Maintainer::new(cx.clone()).run(passes));
         Ok(Tier {
             store: cx.store.clone(),
             deleter: cx.deleter.clone(),

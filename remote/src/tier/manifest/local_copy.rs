@@ -15,6 +15,8 @@ use super::versions::{Stored, VERSIONS, last_number, load, read_all};
 use crate::store::{Folder, Memory, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::TierError;
 
+/// The folder in a data directory that has the local copy of the remote manifest.
+pub const MANIFEST_COPY: &str = "history";
 /// The object that holds the URL of the copied store.
 const PLACE: &str = "store";
 

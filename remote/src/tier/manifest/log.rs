@@ -7,6 +7,7 @@ mod opening;
 
 use std::sync::Arc;
 
+pub(crate) use self::opening::{OPENING_WAIT_MAX, within};
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, edit_name};
 use super::lease::{UploadLease, head};

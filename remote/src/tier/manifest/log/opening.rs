@@ -7,15 +7,33 @@ use thalweg::Log;
 use tokio::time::timeout;
 
 use super::{ManifestLog, fenced};
-use crate::store::{ObjectStore, StoreError, not_conditional, require_conditional_create};
+use crate::store::{
+    Failure, ObjectStore, Operation, StoreError, not_conditional, require_conditional_create,
+};
+use crate::tier::claim::Claim;
 use crate::tier::error::TierError;
 use crate::tier::manifest::local_copy::CatalogCopy;
 use crate::tier::manifest::repair::load_with_copy;
 use crate::tier::manifest::root::SharedCatalog;
-use crate::tier::manifest::versions::Loaded;
+use crate::tier::manifest::versions::{Loaded, VERSIONS, load};
 use crate::tier::starts::StartGuard;
 
 const EARLY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest that an opening waits for its store in all. The uploader then goes on trying.
+pub(crate) const OPENING_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Runs the requests of an opening, for at most `wait`.
+pub(crate) async fn within<T>(
+    store: &dyn ObjectStore,
+    wait: Duration,
+    requests: impl Future<Output = Result<T, TierError>>,
+) -> Result<T, TierError> {
+    timeout(wait, requests).await.unwrap_or_else(|_| {
+        let reason = format!("the store did not respond within {} s", OPENING_WAIT_MAX.as_secs());
+        Err(StoreError::new(store.url(), Operation::List, VERSIONS, Failure::Unreachable, &reason).into())
+    })
+}
 
 impl ManifestLog {
     /// Loads the root, from the store, or from the copy if the store is out of reach.
@@ -31,22 +49,20 @@ impl ManifestLog {
         ManifestLog::open_for(store, Some(copy), owner, takes_over, None, None).await
     }
 
-    /// As [`open`](Self::open). With `node`, the manifest is shared by a cluster.
-    pub(crate) async fn open_for(
+    async fn new(
         store: Arc<dyn ObjectStore>,
         copy: Option<Arc<dyn ObjectStore>>,
         owner: u128,
-        takes_over: bool,
         node: Option<Log>,
         guard: Option<StartGuard>,
-    ) -> Result<ManifestLog, TierError> {
+    ) -> Result<ManifestLog, StoreError> {
         let copy = if let Some(copy) = copy { Some(CatalogCopy::open(copy).await?) } else { None };
-        let mut manifest = ManifestLog {
+        Ok(ManifestLog {
             store,
             copy,
             guard,
             owner,
-            takes_over,
+            takes_over: false,
             met: false,
             is_store_checked: false,
             stale: false,
@@ -59,7 +75,57 @@ impl ManifestLog {
             newest: None,
             lost: None,
             lease: None,
+        })
+    }
+
+    /// Opens a program's manifest. If the store is in trouble of any kind, it starts from the local copy, and
+    /// returns that trouble too.
+    ///
+    /// # Errors
+    /// An error that [denies the ownership](TierError::denies_ownership), or one of the local copy.
+    pub(crate) async fn open_claimed(
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        claim: &Claim,
+    ) -> Result<(ManifestLog, Option<TierError>), TierError> {
+        let owner = claim.log.identity();
+        let guard = StartGuard::of_program(copy.clone(), owner);
+        let mut manifest =
+            ManifestLog::new(store.clone(), Some(copy.clone()), owner, None, Some(guard)).await?;
+        manifest.is_store_checked = claim.is_tried;
+        let trouble = match within(&*store, claim.wait, manifest.claim_store()).await {
+            Err(error) if error.denies_ownership() => return Err(error),
+            claimed => claimed.err(),
         };
+        if !manifest.met {
+            manifest.catalog.replace(load(&*copy).await?);
+        }
+        Ok((manifest, trouble))
+    }
+
+    /// Checks the store, and records the start. If it is cancelled, the first commit does the rest.
+    async fn claim_store(&mut self) -> Result<(), TierError> {
+        self.store.probe().await?;
+        let loaded = load_with_copy(&*self.store, self.copy.as_ref(), true).await?;
+        self.adopt(loaded).await?;
+        self.check_store().await?;
+        self.record_start(false).await?;
+        // A first version keeps other logs from a new store.
+        let is_new = self.catalog.read().number == 0;
+        if is_new { self.take_ownership(|_| Vec::new()).await } else { Ok(()) }
+    }
+
+    /// As [`open`](Self::open). With `node`, the manifest is shared by a cluster.
+    pub(crate) async fn open_for(
+        store: Arc<dyn ObjectStore>,
+        copy: Option<Arc<dyn ObjectStore>>,
+        owner: u128,
+        takes_over: bool,
+        node: Option<Log>,
+        guard: Option<StartGuard>,
+    ) -> Result<ManifestLog, TierError> {
+        let mut manifest = ManifestLog::new(store, copy, owner, node, guard).await?;
+        manifest.takes_over = takes_over;
         let (store, copy) =
             (&*manifest.store, manifest.copy.as_ref().filter(|it| it.last() > 0 && !takes_over));
         let probed = if copy.is_some() { store.probe().await } else { Ok(()) };
@@ -142,6 +208,9 @@ impl ManifestLog {
             return Err(TierError::Older { store, found, copied });
         } else if let Some(guard) = self.guard.as_ref().filter(|_| !self.met) {
             guard.check(&self.store).await?;
+        } else if let Some(guard) = &self.guard {
+            // One version more may also be that of a copy that has taken the store since this start.
+            guard.check_starts(&*self.store).await?;
         }
         if let Some(copy) = self.copy.as_ref().filter(|_| !self.stale) {
             copy.belongs_to(&store).await?;
