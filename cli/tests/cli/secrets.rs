@@ -51,6 +51,23 @@ fn keys_in_urls_are_hidden() {
 }
 
 #[test]
+fn half_a_key_pair_stops_a_broker_and_a_command_and_is_hidden() {
+    let (home, url) = (home(), "s3://bucket?endpoint=http://127.0.0.1:1");
+    let serve = format!("serve --listen 127.0.0.1:0 --set admin.enabled=false --set store.url={url}");
+    for line in [serve, format!("tier status --from {url}")] {
+        let mut command = home.command(&Vec::from_iter(line.split(' ')));
+        command.env("AWS_ACCESS_KEY_ID", "").env("AWS_SECRET_ACCESS_KEY", SECRET);
+        let output =
+            command.env("AWS_EC2_METADATA_DISABLED", "true").current_dir(home.path("")).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            !output.status.success() && error.contains("only one of") && !error.contains(SECRET),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn a_password_in_an_address_is_hidden() {
     let home = home();
     for login in ["alice:{}", "a:1,alice:{},{}", "alice@corp:{} '{}@{}", "SASL_SSL://alice:{} {}"] {
