@@ -63,7 +63,7 @@ pub enum TierError {
          offloaded records. Restore the previous URL, the mount, or the missing objects in catalog/, for \
          example from the bucket's versions. Only if that store is lost permanently, run \
          `thalweg tier accept` for an older copy of it, or `thalweg tier begin` for an empty store. Both \
-         give up records that are not on disk"
+         give up records that are not on disk. A program can call `take_over` or `give_up` instead"
     )]
     Behind {
         /// Where the store is.
@@ -111,7 +111,7 @@ pub enum TierError {
         "{store} lacks {lacks} of this data directory: it is an older copy of the store, is another store, \
          or has lost objects. Continuing could lose acknowledged records. Restore the previous URL, or \
          complete the copy. Only if the newer store is lost permanently, run `thalweg tier accept`, which \
-         names what is lost and keeps local topics"
+         names what is lost and keeps local topics. A program can call `take_over` instead"
     )]
     StaleStore {
         /// Where the store is.

@@ -1,8 +1,9 @@
 //! Keeps a log that comes from a backup off the original's store. Both have the same identity, so the
-//! manifest's fencing cannot tell them apart.
+//! manifest's fencing cannot tell them apart. A program's directory records whether it owns its store, so
+//! only other directories, such as a broker's, need the marker of this module.
 
 use thalweg::Log;
-use thalweg::internal::RestoreExt;
+use thalweg::internal::{LogExt, RestoreExt, STORE_NAME};
 use thalweg_io::small_file;
 
 use super::manifest::versions::{VERSIONS, last_number};
@@ -12,11 +13,14 @@ use crate::store::{Failure, ObjectStore, Operation, StoreError};
 const OWN_STORE_NAME: &str = "BACKUP-STORE";
 
 /// Allows a log from a backup only to take over an empty store, and to return to that store later. The check
-/// writes nothing to the store.
+/// writes nothing to the store. A program's directory must own its store, unless it `takes_over`.
 ///
 /// # Errors
 /// [`StoreError`].
 pub async fn check_restored(log: &Log, store: &dyn ObjectStore, takes_over: bool) -> Result<(), StoreError> {
+    if !takes_over && log.data_dir().is_some_and(|it| small_file::exists(it, STORE_NAME)) {
+        return log.tiered_refusal().map_or(Ok(()), |reason| Err(refusal(store.url(), &reason)));
+    }
     let (Some(directory), url) = (log.restored_directory(), store.url()) else { return Ok(()) };
     if takes_over && last_number(store).await?.is_none() {
         return allow_store(log, url);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use thalweg::internal::{StoreRecord, StoreRole, store_url};
 use thalweg::{AppendError, Config, Engine, Offset, PartitionConfig, Retention};
+use thalweg_remote::internal::tier::delete_unused;
 use thalweg_remote::internal::tiered::{Attachment, record_store};
 use thalweg_remote::store::{Failure, Folder};
 use thalweg_remote::tier::{Acceptance, TierError, recover};
@@ -117,6 +118,9 @@ fn a_copy_or_a_backup_reads_and_changes_nothing_in_the_store() {
 
         let mut engine = Engine::open(Config::small(at(name)).with_shards(2)).unwrap();
         assert_refuses_appends(&engine);
+        let copy = Arc::new(Folder::open_journaled(&at(name).join("history")).unwrap());
+        let error = block_on(delete_unused(&engine, store(root), copy, &[], |_| ())).unwrap_err();
+        assert!(error.to_string().contains("does not own"), "{error}");
         assert!(attach_recorded(&mut engine, asked()).unwrap());
         assert_not_owner(&engine);
         engine.delete("p").unwrap();

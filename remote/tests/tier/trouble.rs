@@ -8,9 +8,10 @@ use thalweg::{AppendError, Config, Engine};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Operation, StoreError, StoreFuture};
+use thalweg_remote::tier::TierConfig;
 use thalweg_remote::{Archive, open_with, status, upload};
 
-use crate::tier::embedded::{config, fill, hooked, offsets, opened, store, tiered, url};
+use crate::tier::embedded::{config, fill, hooked, offsets, opened, store, tiered, until, url};
 use crate::tier::ownership::contents;
 use crate::tier::world::{asked, new_folder};
 
@@ -62,6 +63,18 @@ fn any_failure_of_the_store_only_delays_uploads_even_at_the_first_boot() {
         engine.close().unwrap();
     }
     assert_eq!(stored(&url(dir.path())), [0, 1, 2, 3]);
+}
+
+#[test]
+fn uploads_start_by_themselves_once_the_store_accepts_the_key() {
+    let (dir, trouble) = (new_folder(), Trouble::default());
+    trouble.set(Some(Failure::Refused));
+    let engine = hooked(dir.path(), trouble.clone(), TierConfig { upload_age_max_ms: 20, ..asked() });
+    fill(&engine.create("p", tiered()).unwrap(), 0..1);
+    until("an upload has failed", || status(&engine).unwrap().failures > 1);
+    trouble.set(None);
+    until("the record is uploaded", || status(&engine).unwrap().uploaded_objects > 0);
+    assert_eq!(stored(&url(dir.path())), [0]);
 }
 
 #[test]
