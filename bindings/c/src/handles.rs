@@ -10,6 +10,7 @@ use thalweg::{
     AppendError, AttachError, Engine, Log, Offset, Partition, PartitionId, PartitionInfo, ReadFrom, Record,
     SharedReader,
 };
+use thalweg_remote::internal::tiered::has_given_up;
 
 use crate::open::Request;
 use crate::read_only::ReadOnlyLog;
@@ -47,7 +48,13 @@ impl OpenLog {
         if let LogHandle::ReadOnly(log) = &self.handle {
             log.close()?;
         }
-        Ok(self.engine.map_or(Ok(()), Engine::close)?)
+        self.engine.map_or(Ok(()), Engine::close).map_err(|error| match (&error, &self.handle) {
+            // No later opening would upload these records.
+            (AppendError::NotUploaded(_), LogHandle::Writer(log)) if log.tiered_refusal().is_some() => {
+                Failure::new(Status::NotOwner, error)
+            }
+            _ => error.into(),
+        })
     }
 }
 
@@ -91,7 +98,10 @@ impl LogHandle {
         let log = self.writer()?;
         // A log that has ended has no store either.
         log.ended().filter(|_| config.tiered).map_or(Ok(()), Err)?;
-        operations::check_tiered(config.tiered, || thalweg_remote::status(log).is_some())?;
+        // A program still states `tiered` after it has given its store up.
+        operations::check_tiered(config.tiered, || {
+            thalweg_remote::status(log).is_some() || has_given_up(log)
+        })?;
         Ok(PartitionHandle::Writer(log.open_or_create(name, config)?.into()))
     }
 

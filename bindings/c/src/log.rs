@@ -32,8 +32,10 @@ pub unsafe extern "C" fn thalweg_open(
 
 /// As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
 ///
-/// `store=URL` gives the log an object store or a directory for its `tiered` partitions, with settings such
-/// as `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers.
+/// `store=URL` gives the log an object store or a directory to upload to, with settings such as
+/// `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers. With
+/// `recover=true`, an empty directory resumes the log that is in the store, and takes the store over. It
+/// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. Any other directory opens as usual.
 ///
 /// # Safety
 /// `directory` and `settings` are C strings.
@@ -65,8 +67,8 @@ pub extern "C" fn thalweg_prepare(log: Option<&ThalwegLog>) -> Status {
 /// Refuses further appends, stores and uploads the earlier ones, and finishes the maintenance that is due.
 /// Maintenance gets 10 s, or longer for a rewrite that began within a minute of the opening.
 ///
-/// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` means that all
-/// records are on disk, but the object store lacks some.
+/// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` and
+/// `THALWEG_STATUS_NOT_OWNER` mean that all records are on disk, but the object store lacks some.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_close(log: Option<Box<ThalwegLog>>) -> Status {
     thalweg_close_timeout(log, -1)
@@ -105,6 +107,9 @@ pub unsafe extern "C" fn thalweg_create(
 /// As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
 /// An existing one takes each value that differs from the one that the program last stated, and keeps
 /// the omitted settings. `shard=N` chooses the shard of a new partition.
+///
+/// In a log with a store, a new partition is `tiered` unless it opts out, and must state `tiered` if it
+/// states a `retention`.
 ///
 /// # Safety
 /// `name` and `settings` are C strings.

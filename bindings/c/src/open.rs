@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use thalweg::internal::memory::resolved;
 use thalweg::{Config, Engine};
-use thalweg_remote::internal::tiered::absolute_url;
+use thalweg_remote::internal::tiered::{Attachment, absolute_url};
 use thalweg_remote::tier::TierConfig;
 
 use crate::settings;
@@ -27,6 +27,7 @@ const ONE_WRITER: &str = "A log has one writing process: open it read-only in th
 struct Arguments {
     cores: Option<Vec<usize>>,
     store: Option<String>,
+    recover: bool,
     tier: TierConfig,
 }
 
@@ -40,6 +41,7 @@ pub(crate) struct Request {
     cores: Option<Vec<usize>>,
     /// The URL of the object store.
     pub(crate) store: Option<String>,
+    recover: bool,
     tier: TierConfig,
     pub(crate) is_read_only: bool,
     shares_tail: bool,
@@ -56,34 +58,44 @@ impl Request {
             return Err(invalid("a read-only log has no tail to share"));
         }
         let preset = if has(THALWEG_SMALL) { Config::small("") } else { Config::new("") };
-        let is_argument =
-            |setting: &&str| ["cores=", "store=", "tier."].iter().any(|it| setting.starts_with(it));
+        let is_argument = |setting: &&str| {
+            ["cores=", "store=", "recover=", "tier."].iter().any(|it| setting.starts_with(it))
+        };
         let (arguments, settings): (Vec<_>, Vec<_>) = settings.split_whitespace().partition(is_argument);
-        let Arguments { cores, store, tier } = settings::apply(Arguments::default(), &arguments.join(" "))?;
+        let Arguments { cores, store, recover, tier } =
+            settings::apply(Arguments::default(), &arguments.join(" "))?;
+        if recover && (is_read_only || store.is_none()) {
+            return Err(invalid("`recover` needs a `store`, and a log that is not read-only"));
+        }
         let store = store.as_deref().map(absolute_url).transpose()?;
         tier.validate().map_err(invalid)?;
         // The path comes last, because it need not be UTF-8.
         let config = settings::apply(preset, &settings.join(" "))?.with_data_dir(directory);
-        Ok(Request { config, cores, store, tier, is_read_only, shares_tail })
+        Ok(Request { config, cores, store, recover, tier, is_read_only, shares_tail })
     }
 
     pub(crate) fn start_engine(self) -> Result<Engine, Failure> {
-        let Request { config, cores, store, tier, is_read_only, shares_tail } = self;
+        let Request { config, cores, store, recover, tier, is_read_only, shares_tail } = self;
         let shared_bytes = resolved(&config).cache.bytes / 4;
-        let engine = match &cores {
+        let attachment =
+            store.map(|url| Attachment::new(&config.data_dir, &url, tier.clone())).transpose()?;
+        let open = || match &cores {
             _ if is_read_only => Engine::open_read_only(config),
             Some(cores) => Engine::open_on_cores(config, cores),
             None => Engine::open(config),
         };
-        let mut engine = engine.map_err(|error| match Failure::from(error) {
+        let engine = match attachment {
+            _ if is_read_only => open().map_err(Failure::from),
+            Some(attachment) if recover => attachment.open_or_recover(open).map_err(Failure::from),
+            Some(attachment) => attachment.open(open).map_err(Failure::from),
+            None => open().map_err(Failure::from).and_then(|engine| with_recorded_store(engine, tier)),
+        };
+        let engine = engine.map_err(|failure| match failure {
             Failure { status: Status::Locked, message, .. } if !is_read_only => {
                 Failure::new(Status::Locked, format!("{message}. {ONE_WRITER}"))
             }
             failure => failure,
         })?;
-        if !is_read_only {
-            attach_store(&mut engine, store.as_deref(), tier)?;
-        }
         if shares_tail {
             engine.share_tail(shared_bytes).map_err(|error| Failure::new(Status::Storage, error))?;
         }
@@ -91,16 +103,13 @@ impl Request {
     }
 }
 
-/// Without a `url`, the log goes on with the store that it was last opened with, if there is one.
-fn attach_store(engine: &mut Engine, url: Option<&str>, tier: TierConfig) -> Result<(), Failure> {
-    if let Some(url) = url {
-        return Ok(thalweg_remote::attach(engine, url, tier)?);
-    }
+/// The log goes on with the store that it was last opened with, if there is one.
+fn with_recorded_store(mut engine: Engine, tier: TierConfig) -> Result<Engine, Failure> {
     let has_settings = tier != TierConfig::default();
-    if !thalweg_remote::attach_recorded(engine, tier)? && has_settings {
+    if !thalweg_remote::attach_recorded(&mut engine, tier)? && has_settings {
         return Err(invalid("the settings of `tier` need a store, and the log has none"));
     }
-    Ok(())
+    Ok(engine)
 }
 
 #[cfg(test)]

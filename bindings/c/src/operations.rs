@@ -14,7 +14,7 @@ use thalweg::{
     AppendResult, BackupProgress, ControlError, Log, Offset, Partition, PartitionInfo, ReadFrom, Ticket,
 };
 use thalweg_remote::internal::subscriptions::include_cursors_in_erasure;
-use thalweg_remote::tier::TierStatus;
+use thalweg_remote::tier::{Held, TierStatus};
 
 use crate::settings;
 use crate::status::{Failure, Status};
@@ -66,6 +66,18 @@ pub fn upload(log: &Log) -> Result<(), Failure> {
 pub fn maintain_store(log: &Log) -> Result<(), Failure> {
     tier_status(log)?;
     Ok(thalweg_remote::maintain(log)?)
+}
+
+/// Blocks until the directory owns its store, and returns the offsets that are lost.
+pub fn take_over_store(log: &Log) -> Result<Vec<Held>, Failure> {
+    log.ended().map_or(Ok(()), Err)?;
+    Ok(thalweg_remote::take_over(log)?)
+}
+
+/// Blocks until the log has no store, and returns the offsets that it can no longer read.
+pub fn give_up_store(log: &Log) -> Result<Vec<Held>, Failure> {
+    log.ended().map_or(Ok(()), Err)?;
+    Ok(thalweg_remote::give_up(log)?)
 }
 
 /// Waits for an append, and returns a function that reads its first offset. Call that only to hand the result

@@ -13,7 +13,7 @@ use thalweg::{
     AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, OpenError, PositionError,
     RestoreError,
 };
-use thalweg_remote::tier::{StartError, TierError};
+use thalweg_remote::tier::{RecoverError, StartError, TierError};
 use thalweg_remote::{ArchiveError, store};
 
 use crate::last_error;
@@ -53,12 +53,15 @@ pub enum Status {
     /// An earlier append was refused, and the program has not taken its completion. A retry does not store
     /// the missing records: call `thalweg_resume_with_mark`, and append them again.
     Lost = -11,
-    /// A read or the object store has failed for a reason that may pass, such as a lack of file descriptors
-    /// or an outage. Retry a read with a new reader.
+    /// A read or the object store has failed for a reason that may pass, such as a lack of file descriptors,
+    /// an outage or a revoked key. Retry a read with a new reader.
     Unavailable = -12,
     /// The log has refused an appender's record, as on a full disk, and stores none after it. The call's
     /// `offset` or `end` gets the first missing offset. Close the appender, and go on in a new one.
     Stopped = -13,
+    /// The directory does not own its object store: it is a copy or a restored backup, or another directory
+    /// has taken the store. Call `thalweg_take_over_store` or `thalweg_give_up_store`.
+    NotOwner = -14,
 }
 
 #[derive(Clone, Debug)]
@@ -192,6 +195,7 @@ impl Coded for AppendError {
             AppendError::UnexpectedOffset { .. } => Status::Conflict,
             AppendError::BackgroundFailed { .. } | AppendError::UploadsStopped(_) => Status::Storage,
             AppendError::NotUploaded(_) => Status::Unavailable,
+            AppendError::NotOwner(_) => Status::NotOwner,
             AppendError::HasAppender(_) => Status::Locked,
             AppendError::AppenderStopped { .. } => Status::Stopped,
             AppendError::AppenderClosed(_) => Status::Closed,
@@ -362,8 +366,12 @@ impl Coded for thalweg_remote::OpenError {
         match self {
             Self::Engine(error) => error.status(),
             Self::Url(error) => error.status(),
-            Self::Start(StartError::Tier(error)) => error.status(),
-            Self::Start(StartError::Config(_)) | Self::Refused(_) => Status::Invalid,
+            Self::Start(StartError::Tier(error)) | Self::Recover(RecoverError::Tier(error)) => error.status(),
+            Self::Recover(RecoverError::Create { source, .. }) => source.status(),
+            Self::Start(StartError::Config(_))
+            | Self::Refused(_)
+            | Self::HasLog { .. }
+            | Self::Recover(_) => Status::Invalid,
             Self::Io { source, .. } => status_of_io(source),
             _ => Status::Storage,
         }
@@ -380,6 +388,11 @@ impl Coded for TierError {
     fn status(&self) -> Status {
         match self {
             TierError::Stopped => Status::Closed,
+            TierError::NotOwner(_) => Status::NotOwner,
+            // The log retries these too: a key may be replaced, and a mount may return.
+            TierError::Store(_) | TierError::Behind { .. } | TierError::StaleStore { .. } => {
+                Status::Unavailable
+            }
             error if error.is_retryable() => Status::Unavailable,
             _ => Status::Storage,
         }
@@ -390,7 +403,7 @@ impl Coded for ArchiveError {
     fn status(&self) -> Status {
         match self {
             ArchiveError::Url(error) => error.status(),
-            ArchiveError::Store(error) => error.status(),
+            ArchiveError::Store(error) if error.is_retryable() => Status::Unavailable,
             ArchiveError::Empty(_) | ArchiveError::NoSuchPartition(_) => Status::NotFound,
             ArchiveError::Forked => Status::Closed,
             _ => Status::Storage,

@@ -1,16 +1,18 @@
-//! A log's object store: uploads, their status, and reading the store alone.
+//! A log's object store: uploads, their status, its ownership, and reading the store alone.
 
 use std::ffi::{c_char, c_void};
 use std::mem::MaybeUninit;
 
+use thalweg::Log;
 use thalweg::internal::block_on;
+use thalweg_remote::tier::Held;
 
 use crate::handles::OpenLog;
 use crate::log::{ThalwegLog, ThalwegPartition};
 use crate::manage::ThalwegTextCallback;
 use crate::operations;
 use crate::pointers::{self, create, required};
-use crate::status::{Status, guard, to_c_string};
+use crate::status::{Failure, Status, guard, to_c_string};
 
 /// Where the records of a tiered partition are.
 #[repr(C)]
@@ -22,6 +24,11 @@ pub struct ThalwegStoreInfo {
     /// The bytes of its batches in the store.
     pub bytes: u64,
 }
+
+/// Receives the lost offsets of a partition, from `start` up to but excluding `end`. The name is valid until
+/// it returns. It must not throw, jump or close the log.
+pub type ThalwegLossCallback =
+    Option<extern "C" fn(context: *mut c_void, partition: *const c_char, start: u64, end: u64)>;
 
 /// Opens the records that a log has uploaded to the store at `url` as a read-only log, on any machine.
 ///
@@ -36,8 +43,8 @@ pub unsafe extern "C" fn thalweg_open_archive(
     create(log, || OpenLog::archive(unsafe { pointers::text(url, "url") }?).map(ThalwegLog))
 }
 
-/// Uploads the durable records of all tiered partitions now, and waits for that. During an outage, it returns
-/// `THALWEG_STATUS_UNAVAILABLE` after about 90 s.
+/// Uploads the tiered partitions now, with their settings, and waits for that. It returns
+/// `THALWEG_STATUS_UNAVAILABLE` if the store refuses, or if no byte has moved for 10 s.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_upload(log: Option<&ThalwegLog>) -> Status {
     guard(|| operations::upload(required(log, "log")?.0.handle.writer()?).map(|()| Status::Ok))
@@ -51,7 +58,8 @@ pub extern "C" fn thalweg_maintain_store(log: Option<&ThalwegLog>) -> Status {
 }
 
 /// Calls `callback` with each field of the uploads' status as `NAME=JSON`, such as `backlog_bytes=0` and
-/// `last_failure=null`. It sends no request, and the backlog is up to 2 s old.
+/// `is_owner=true`. `last_failure` says why uploads wait. It sends no request, and the backlog is up to 2 s
+/// old.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_store_status(
     log: Option<&ThalwegLog>,
@@ -62,6 +70,45 @@ pub extern "C" fn thalweg_store_status(
         let (log, callback) = (required(log, "log")?, required(callback, "callback")?);
         for (name, value) in operations::store_status(log.0.handle.writer()?)? {
             callback(context, to_c_string(&format!("{name}={value}")).as_ptr());
+        }
+        Ok(Status::Ok)
+    })
+}
+
+/// Makes this directory the owner of its store, and waits for that. The previous owner can no longer upload.
+/// Where the disk and the store differ, the store's records stay, and `callback` gets each range that is
+/// lost. Open the partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_take_over_store(
+    log: Option<&ThalwegLog>,
+    callback: ThalwegLossCallback,
+    context: *mut c_void,
+) -> Status {
+    report_loss(operations::take_over_store, log, callback, context)
+}
+
+/// Goes on without the store, and sends it no request. `callback` gets each range that is only in the store.
+/// The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
+/// this store, and one with another URL makes the partitions tiered again.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_give_up_store(
+    log: Option<&ThalwegLog>,
+    callback: ThalwegLossCallback,
+    context: *mut c_void,
+) -> Status {
+    report_loss(operations::give_up_store, log, callback, context)
+}
+
+fn report_loss(
+    operation: fn(&Log) -> Result<Vec<Held>, Failure>,
+    log: Option<&ThalwegLog>,
+    callback: ThalwegLossCallback,
+    context: *mut c_void,
+) -> Status {
+    guard(|| {
+        let (log, callback) = (required(log, "log")?, required(callback, "callback")?);
+        for lost in operation(log.0.handle.writer()?)? {
+            callback(context, to_c_string(&lost.partition).as_ptr(), lost.from.0, lost.to.0);
         }
         Ok(Status::Ok)
     })

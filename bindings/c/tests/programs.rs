@@ -117,6 +117,11 @@ fn a_tiered_log_is_read_from_its_disk_and_its_store() {
 }
 
 #[test]
+fn a_program_recovers_takes_over_and_gives_up_a_store() {
+    check("tests/ownership.c", false, "");
+}
+
+#[test]
 fn the_guides_tiered_program_runs_with_the_static_library() {
     check("examples/tiered.c", true, "");
 }

@@ -16,7 +16,7 @@ use crate::background::{Transfer, spawn};
 use crate::operation::Operation;
 use crate::owner::Owner;
 use crate::partition::Partition;
-use crate::values::{Fields, raise, to_batch, to_texts};
+use crate::values::{Fields, raise, to_batch, to_ranges, to_texts};
 
 #[pyfunction]
 pub(crate) fn open(directory: PathBuf, flags: u32, settings: String) -> Operation {
@@ -150,6 +150,16 @@ impl Log {
     fn maintain_store(&self) -> Operation {
         let log = self.handle.clone();
         Operation::start(spawn(move || operations::maintain_store(log.writer()?)))
+    }
+
+    fn take_over_store(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(spawn(move || operations::take_over_store(log.writer()?).map(to_ranges)))
+    }
+
+    fn give_up_store(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(spawn(move || operations::give_up_store(log.writer()?).map(to_ranges)))
     }
 
     fn store_status(&self) -> Operation {

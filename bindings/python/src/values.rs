@@ -5,6 +5,7 @@ use pyo3::types::{PyBytes, PyTuple};
 use thalweg::{Batch, Bytes, Header, Offset, Record};
 use thalweg_c::columns::row_of;
 use thalweg_c::status::Failure;
+use thalweg_remote::tier::Held;
 
 /// The exception in `thalweg.errors` that is named after the failure's status.
 pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
@@ -61,4 +62,9 @@ impl<'py> IntoPyObject<'py> for Stored {
 /// Names, with their values as JSON.
 pub(crate) fn to_texts(fields: Vec<(String, impl ToString)>) -> Vec<(String, String)> {
     fields.into_iter().map(|(name, value)| (name, value.to_string())).collect()
+}
+
+/// The fields of each `thalweg.LostRange`.
+pub(crate) fn to_ranges(lost: Vec<Held>) -> Vec<(String, u64, u64)> {
+    lost.into_iter().map(|range| (range.partition, range.from.0, range.to.0)).collect()
 }

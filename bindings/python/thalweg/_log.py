@@ -63,6 +63,7 @@ def _exit_timeout(exception: tuple[object, ...]) -> float | None:
 def _opening(
     directory: str | PathLike[str],
     store: str | PathLike[str] | None,
+    recover: bool,
     small: bool,
     read_only: bool,
     share_tail: bool,
@@ -74,6 +75,8 @@ def _opening(
     if store is not None:
         # JSON would hide that a path is not valid UTF-8.
         settings = {**(settings or {}), "store": to_path(store).encode().decode()}
+    if recover:
+        settings = {**(settings or {}), "recover": True}
     flags = (SMALL if small else 0) | (READ_ONLY if read_only else 0) | (SHARE_TAIL if share_tail else 0)
     return _native.open(to_path(directory), flags, _to_text(settings) if settings else "")
 
@@ -82,6 +85,7 @@ def open(
     directory: str | PathLike[str],
     *,
     store: str | PathLike[str] | None = None,
+    recover: bool = False,
     small: bool = False,
     read_only: bool = False,
     share_tail: bool = False,
@@ -92,11 +96,13 @@ def open(
     `small` takes a few MiB of memory and disk. `read_only` needs no settings and takes no lock, so a writer
     may run, stop or start meanwhile. `share_tail` gets new records to readers in other processes sooner.
 
-    `store` is a directory, or a URL such as `s3://bucket/prefix`, for the partitions that are `tiered`. The
-    log remembers it for later openings, and for its readers. `settings` then also takes those of `tier`.
+    `store` is a directory, or a URL such as `s3://bucket/prefix`, to which the log uploads its partitions.
+    The log remembers it for later openings, and for its readers. `settings` then also takes those of `tier`.
+    With `recover`, an empty directory resumes the log that is in the store, and takes the store over. It
+    raises UnavailableError if it cannot see the store. A directory that has a log opens as usual.
     """
     try:
-        return Log(finish(_opening(directory, store, small, read_only, share_tail, settings)))
+        return Log(finish(_opening(directory, store, recover, small, read_only, share_tail, settings)))
     finally:
         _warnings.forward()
 
@@ -105,6 +111,7 @@ async def open_async(
     directory: str | PathLike[str],
     *,
     store: str | PathLike[str] | None = None,
+    recover: bool = False,
     small: bool = False,
     read_only: bool = False,
     share_tail: bool = False,
@@ -112,7 +119,8 @@ async def open_async(
 ) -> Log:
     """As `open`."""
     try:
-        return Log(await finish_async(_opening(directory, store, small, read_only, share_tail, settings)))
+        opening = _opening(directory, store, recover, small, read_only, share_tail, settings)
+        return Log(await finish_async(opening))
     finally:
         _warnings.forward()
 
@@ -200,7 +208,7 @@ class Log:
         a rewrite that began within a minute of the opening, and uploads go on while they make progress.
 
         A second call does nothing. A close that is interrupted goes on, and the next call waits for it.
-        UnavailableError means that all records are on disk, but the object store lacks some.
+        UnavailableError and NotOwnerError mean that all records are on disk, but the object store lacks some.
         """
         try:
             if (closing := self._native.close(_close_timeout(timeout))) is not None:
@@ -221,6 +229,9 @@ class Log:
 
         A new partition gets `settings`. An existing one takes each value that differs from the one that the
         program last stated, and keeps the omitted settings. `"shard"` chooses the shard of a new partition.
+
+        In a log with a store, a new partition is `tiered` unless it opts out, and must state `tiered` if it
+        states a `retention`.
         """
         if not settings:
             return Partition(self, name, finish(self._native.partition(name, create)))
@@ -327,9 +338,9 @@ class Log:
         return Erased._make(await wait_async(self._native.erase(compact, keep_tombstones)))
 
     def upload(self) -> None:
-        """Uploads the durable records of all tiered partitions now, and waits for that.
+        """Uploads the tiered partitions now, with their settings and subscriptions, and waits for that.
 
-        During an outage, it raises UnavailableError after about 90 s.
+        It raises UnavailableError if the store refuses, or if no byte has moved for 10 s.
         """
         wait(self._native.upload())
 
@@ -344,8 +355,35 @@ class Log:
         """
         wait(self._native.maintain_store())
 
+    def take_over_store(self) -> list[LostRange]:
+        """Makes this directory the owner of its store. The previous owner can no longer upload.
+
+        Where the disk and the store differ, the store's records stay. Returns the ranges that are lost. Look
+        partitions and subscriptions up again afterwards: an old object may raise NotFoundError.
+        """
+        return [*map(LostRange._make, wait(self._native.take_over_store()))]
+
+    async def take_over_store_async(self) -> list[LostRange]:
+        """As `take_over_store`. Cancelling the task does not stop the takeover."""
+        return [*map(LostRange._make, await wait_async(self._native.take_over_store()))]
+
+    def give_up_store(self) -> list[LostRange]:
+        """Goes on without the store, and sends it no request. Returns the ranges that are only in the store.
+
+        The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
+        this store, and one with another URL makes the partitions tiered again.
+        """
+        return [*map(LostRange._make, wait(self._native.give_up_store()))]
+
+    async def give_up_store_async(self) -> list[LostRange]:
+        """As `give_up_store`. Cancelling the task does not stop it."""
+        return [*map(LostRange._make, await wait_async(self._native.give_up_store()))]
+
     def store_status(self) -> dict[str, Any]:
-        """The uploads' counters, such as `backlog_bytes`, and their `last_failure`. It sends no request."""
+        """The uploads' state, such as `backlog_bytes` and `is_owner`. It sends no request.
+
+        `last_failure` says why uploads wait, or is None.
+        """
         return _from_texts(wait(self._native.store_status()))
 
     def cores(self) -> list[int]:
@@ -362,6 +400,14 @@ class Erased(NamedTuple):
 
     rewritten_bytes: int
     remains: list[str]
+
+
+class LostRange(NamedTuple):
+    """The lost offsets of a partition, from `start` up to but excluding `end`."""
+
+    partition: str
+    start: int
+    end: int
 
 
 class PartitionInfo(NamedTuple):

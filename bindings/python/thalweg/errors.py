@@ -65,9 +65,16 @@ class StorageError(Error):
 
 
 class UnavailableError(StorageError):
-    """A read or the object store has failed for a reason that may pass, such as an outage.
+    """A read or the object store has failed for a reason that may pass, such as an outage or a revoked key.
 
     Retry a read with a new reader.
+    """
+
+
+class NotOwnerError(StorageError):
+    """The directory does not own its store: it is a copy or a restored backup, or the store was taken over.
+
+    Call `Log.take_over_store` or `Log.give_up_store`.
     """
 
 
