@@ -285,7 +285,8 @@ def the_event_store_loses_nothing_and_erases_a_customer(site):
         assert "erased" not in server.kill(), "the erasure has succeeded without the store"
     projector.kill()
     server, projector = site.start("accounts.py", "serve", site.store), site.start("accounts.py", "project")
-    assert server.ask(f"erase {alice}") == ["erased"]
+    # The first attempt has deleted the stream, and this one completes its erasure.
+    assert server.ask(f"erase {alice}")[0].startswith("NotFoundError")
     for late in requests(0, 1)[0], requests(EVENTS, EVENTS + 1)[0]:
         assert server.ask(late)[0].startswith("NotFoundError"), "a late request has refilled the stream"
     for place in places:
@@ -301,6 +302,32 @@ def the_event_store_loses_nothing_and_erases_a_customer(site):
     site.check_no_credentials()
 
 
+def the_event_store_and_its_projection_go_on_after_a_lost_disk(site):
+    def shown():
+        return site.start("accounts.py", "show").finish()
+
+    server = site.start("accounts.py", "serve", site.store)
+    alice, bob, carol = server.ask("open", "open", "open")
+    assert server.ask(f"set {alice} 0 first plan uploaded", f"erase {carol}") == ["1", "erased"]
+    assert server.ask(f"erase {alice}-mistyped")[0].startswith("NotFoundError")
+    server.finish()
+    server, projector = site.start("accounts.py", "serve", site.store), site.start("accounts.py", "project")
+    assert server.ask(f"set {alice} 0 first plan uploaded") == ["1"]
+    with site.outage():
+        assert server.ask(f"set {alice} 1 second card lost") == ["2"]
+        site.until("the projection", lambda: f"{alice} 2" in projector.lines())
+        server.kill()
+        projector.kill()
+    assert len(shown()) == 2
+
+    shutil.rmtree(site.folder / "events")
+    server = site.start("accounts.py", "serve", site.store)
+    assert server.ask(f"set {bob} 0 third plan recovered") == ["1"]
+    projector = site.start("accounts.py", "project")
+    site.until("the new projection", lambda: {f"{alice} 1", f"{bob} 1"} <= {*projector.lines()})
+    assert {*shown()} == {f"b'{alice}/plan' b'uploaded'", f"b'{bob}/plan' b'recovered'"}
+
+
 def a_second_worker_is_told_what_to_do(site):
     site.start("accounts.py", "serve", site.store).ask("open")
     second = site.start("accounts.py", "serve", site.store)
@@ -313,7 +340,8 @@ def main():
     asked = options(__doc__).parse_args()
     logging.getLogger("thalweg").addHandler(logging.NullHandler())
     os.environ.update(MINIO_ROOT_USER=KEY_ID, MINIO_ROOT_PASSWORD=SECRET)
-    recipes = [the_tick_recorder_loses_nothing, the_event_store_loses_nothing_and_erases_a_customer]
+    recipes = [the_tick_recorder_loses_nothing, the_event_store_loses_nothing_and_erases_a_customer,
+               the_event_store_and_its_projection_go_on_after_a_lost_disk]
     with workspace() as folder, minio(asked.stores, folder, "the recipes with MinIO") as bucket:
         os.environ.update(AWS_ACCESS_KEY_ID=KEY_ID, AWS_SECRET_ACCESS_KEY=SECRET)
         in_bucket = partial(Site.use_bucket, bucket=bucket, objects=folder / "store/bucket")

@@ -1,13 +1,14 @@
 """An event store, with a stream for each account. Old events move to an object store.
 
-    accounts.py serve STORE    answers each line of standard input, as a server would answer a request
+    accounts.py serve STORE    responds to each line of standard input, as a server would to a request
     accounts.py project        keeps the latest value of each account's keys, in a log of its own
     accounts.py show           prints those values
 
 STORE is a directory, or a URL such as s3://bank/accounts. Start `serve` first, and the others in the same
-directory. Each may be killed, and a request that got no answer may be sent again:
+directory. On a new disk, `serve` recovers the accounts from the store. Each may be killed, and a request
+that got no response may be sent again:
 
-    open                                     creates an account, and answers with its name
+    open                                     creates an account, and responds with its name
     set ACCOUNT VERSION REQUEST KEY VALUE    appends an event if the account has VERSION events
     erase ACCOUNT                            removes the account from the disk and the store
 """
@@ -41,14 +42,16 @@ def append(log: thalweg.Log, account: str, version: int, request: str, key: str,
 
 
 def erase(log: thalweg.Log, account: str) -> str:
-    # A first attempt may have deleted the stream, and failed afterwards.
-    with suppress(thalweg.NotFoundError):
+    """NotFoundError means that nothing is left of such an account: it is mistyped, or was erased before."""
+    try:
         log.delete(account)
-    log.erase()
+    finally:
+        # A first attempt may have deleted the stream, and failed afterwards.
+        log.erase()
     return "erased"
 
 
-def answer(log: thalweg.Log, line: str) -> int | str:
+def respond(log: thalweg.Log, line: str) -> int | str:
     match line.split():
         case ["open"]:
             return open_account(log)
@@ -60,10 +63,10 @@ def answer(log: thalweg.Log, line: str) -> int | str:
 
 
 def serve(store: str) -> None:
-    with thalweg.open("events", store=store, small=True, settings=UPLOADS) as log:
+    with thalweg.open("events", store=store, recover=True, small=True, settings=UPLOADS) as log:
         for line in sys.stdin:
             try:
-                print(answer(log, line), flush=True)
+                print(respond(log, line), flush=True)
             except thalweg.Error as error:
                 print(f"{type(error).__name__}: {error}", flush=True)
 
@@ -73,12 +76,9 @@ def latest_values(partition: thalweg.Partition) -> dict[bytes, bytes]:
     return {key: value for key, value in values.items() if key and value is not None}
 
 
-def project() -> None:
+def apply_events(log: thalweg.Log, reset: bool) -> None:
     """After a kill, it applies some events again, which leads to the same values."""
-    with (
-        thalweg.open("projection", small=True) as log,
-        thalweg.open_prefix_reader("events", "account/", "positions", "latest") as reader,
-    ):
+    with thalweg.open_prefix_reader("events", "account/", "positions", "latest", reset=reset) as reader:
         latest = log.partition("latest", create=True, settings={"compact": True})
         for event in reader:
             prefix = f"{event.partition}/".encode()
@@ -93,6 +93,18 @@ def project() -> None:
                 latest.append(*changes)
                 print(event.partition, event.records[-1].offset + 1, flush=True)
             reader.store()
+
+
+def project() -> None:
+    with thalweg.open("projection", small=True) as log:
+        try:
+            apply_events(log, reset=False)
+        except thalweg.ConflictError:
+            # The accounts were recovered or restored, so the values may come from events that are lost.
+            with suppress(thalweg.NotFoundError):
+                log.delete("latest")
+            log.erase()
+            apply_events(log, reset=True)
 
 
 def show() -> None:
