@@ -6,8 +6,7 @@ use thalweg::{Config, PartitionConfig};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let engine = thalweg_remote::open(Config::new("data"), "bucket")?;
-    let mut settings = PartitionConfig { tiered: true, ..Default::default() };
-    settings.retention.age_max_ms = Some(3_600_000);
+    let settings = PartitionConfig::default().with_tiered(true).with_retention_age_max_ms(Some(3_600_000));
     engine.open_or_create("ticks", settings)?.append_blocking("101.25")?;
     Ok(engine.close()?)
 }

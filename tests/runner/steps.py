@@ -288,5 +288,7 @@ class Steps:
         with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, *need_libraries]
         yield Step("the Python module with Arrow libraries", with_arrow, ["bindings"], ["arrow"])
         recipes = [*WITH_MODULE, f"{TARGET}/polars/bin/python3", "tests/clients", "recipes"]
-        recipes += [f"--thalweg={THALWEG}", f"--stores={TARGET}/stores"]
-        yield Step("the recipes for tiering", recipes, ["bindings"], ["minio", "polars"], in_ci=True)
+        paths = [f"--thalweg={THALWEG}", f"--stores={TARGET}/stores"]
+        yield Step("the recipes for tiering", recipes + paths, ["bindings"], ["minio", "polars"], in_ci=True)
+        device = [*WITH_MODULE, "python3", "tests/clients", "device", *paths]
+        yield Step("a device with a store", device, ["bindings"], ["thalweg", "minio"], in_ci=True)

@@ -1,12 +1,11 @@
-"""A log with an object store, and its readers. tests/clients/recipes.py has kills, outages and MinIO."""
+"""A log with an object store, and its readers. tests/clients/device.py has outages, ownership and MinIO."""
 
 import asyncio
-import re
 import time
 from datetime import datetime
 
 import thalweg
-from case import CRATE, Case, values
+from case import Case, values
 
 VALUES = [bytes([n]) * 100_000 for n in range(40)]
 
@@ -139,8 +138,3 @@ class Tiering(Case):
                 except KeyboardInterrupt:
                     print("interrupted")"""
         self.assertEqual(self.python(program), "interrupted\n" * 4)
-
-    def test_the_guides_programs_run(self):
-        guide = (CRATE / "../../docs/embed/tiering.md").read_text()
-        programs = re.findall("```python\n(.*?)```", guide, re.S)
-        self.assertEqual(self.python("".join(programs)), "b'101.25'\n" * 2)

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import socket
 import threading
 import time
 from collections import Counter
@@ -11,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 
 from rig import TIMEOUT_SECONDS
 
-ERROR_CODES = {404: "NoSuchKey", 500: "InternalError", 503: "SlowDown"}
+ERROR_CODES = {403: "InvalidAccessKeyId", 404: "NoSuchKey", 500: "InternalError", 503: "SlowDown"}
 
 
 @dataclass(frozen=True)
@@ -28,6 +29,7 @@ class Fault:
 
 LOST_RESPONSE = Fault("a lost response", status=0)
 ERROR = Fault("500", reaches_store=False, status=500)
+DENIED = Fault("a revoked key", reaches_store=False, status=403)
 ERROR_AFTER_SUCCESS = Fault("500 after success", status=500)
 SLOW_DOWN = Fault("503 SlowDown", reaches_store=False, status=503)
 NOT_FOUND = Fault("404 after a PUT", reaches_store=False, status=404)
@@ -58,6 +60,24 @@ class Request:
         return self.method == "PUT" and f"/{folder}/" in self.path
 
 
+class Uplink:
+    """The link that the bodies of all requests share."""
+
+    def __init__(self):
+        self.bytes_per_second, self.carried, self.busy = None, 0, threading.Lock()
+
+    def read(self, stream, length):
+        if not (rate := self.bytes_per_second):
+            return stream.read(length)
+        body = bytearray()
+        while part := stream.read(min(length - len(body), 8 << 10)):
+            body += part
+            with self.busy:
+                self.carried += len(part)
+                time.sleep(len(part) / rate)
+        return bytes(body)
+
+
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -70,7 +90,7 @@ class Handler(BaseHTTPRequestHandler):
     def relay(self):
         assert "Transfer-Encoding" not in self.headers, "the proxy needs the length of a request"
         length = int(self.headers.get("Content-Length", 0))
-        if len(body := self.rfile.read(length)) < length:
+        if len(body := self.server.uplink.read(self.rfile, length)) < length:
             raise ConnectionError("the sender has gone")
         path = unquote(urlsplit(self.path).path)
         fault = self.server.admit(self.command, path, body)
@@ -116,8 +136,15 @@ class StoreProxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.store_port, self.port = store_port, self.server_address[1]
         self.lock, self.injected, self.stored_at = threading.Lock(), Counter(), {}
-        self.rule, self.replaced = None, threading.Event()
+        self.rule, self.replaced, self.uplink = None, threading.Event(), Uplink()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def narrow(self, bytes_per_second):
+        """Limits the uplink. Call it before the first connection."""
+        self.uplink.bytes_per_second = bytes_per_second
+        # With the buffers and packets of loopback, the kernel would acknowledge megabytes at once.
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1448)
 
     def set_rule(self, rule):
         """`rule` gives a `Request` its `Fault`, or None. The requests that wait are released."""
