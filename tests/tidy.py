@@ -52,8 +52,8 @@ REMOTE_LAYERS = [  # and for remote/src
 ]
 TIER_LAYERS = [  # and for remote/src/tier
     "config", "error", "panics", "lifetime", "roles", "commands", "claim", "starts", "manifest", "restored",
-    "owner", "names", "state", "cursors", "read", "ranges", "read_only", "health", "status", "committer", "context",
-    "follow", "upload", "maintenance", "recovery", "handle",
+    "owner", "names", "state", "cursors", "read", "ranges", "read_only", "health", "pace", "status", "committer",
+    "context", "follow", "upload", "maintenance", "recovery", "handle",
 ]
 CLI_LAYERS = [  # and for cli/src, below main.rs
     "global", "terminal", "values", "ratio", "records", "config", "open", "broker", "arguments", "commands",

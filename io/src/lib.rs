@@ -79,6 +79,7 @@ cfg_select! {
         pub mod staging;
         mod stat;
         mod sync_support;
+        pub mod tcp;
         pub mod time_sync;
         #[cfg(feature = "tokio-uring")]
         pub mod tokio_uring;

@@ -37,7 +37,7 @@ WITHDRAWN = re.compile(
     r"""engine\.(segment\.(?!seal_age_max_ms)\w+ | read\.(?!open_files_max)\w+ | wal\.idle_marker_delay_us
                 | limits\.(name_bytes_max|queue_requests_max))
       | tier\.(check_interval_ms|merge_fan_in)
-      | store\.requests\.(backoff_ms|backoff_max_ms|bytes_per_second_min)""",
+      | store\.requests\.(backoff_ms|backoff_max_ms)""",
     re.X,
 )
 #: `config show` lists the settings of an optional table only if the required ones are set.

@@ -63,6 +63,9 @@ impl Keys {
         if let Some(current) = self.renamed(wrong) {
             return format!("it is now named {}", name(&current));
         }
+        if let Some((_, reason)) = renamed::REMOVED.iter().find(|(key, _)| *key == wrong) {
+            return format!("remove it: {reason}");
+        }
         match (kafka::equivalent(wrong), self.nearest(wrong)) {
             (Some(Equivalent::Setting(key)), _) => format!("that is Kafka's name; use {}", name(key)),
             (Some(Equivalent::Topic(key)), _) => {

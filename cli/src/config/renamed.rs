@@ -15,6 +15,12 @@ const RENAMED: [(&str, &str, &str); 11] = [
     ("wal", "witness_after_us", "idle_marker_delay_us"),
 ];
 
+/// The settings that no longer exist, and why.
+pub(super) const REMOVED: [(&str, &str); 1] = [(
+    "store.requests.bytes_per_second_min",
+    "a transfer now fails only when no byte has moved for `store.requests.timeout_ms`",
+)];
+
 /// The current key of a setting, if `key` is a former one.
 pub(super) fn current(key: &str) -> Option<String> {
     let (path, name) = key.rsplit_once('.')?;

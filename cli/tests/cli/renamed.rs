@@ -36,6 +36,12 @@ fn a_former_key_is_refused_with_the_current_one_in_every_source() {
 }
 
 #[test]
+fn a_removed_key_is_refused_with_what_replaces_it() {
+    let ran = Home::new().run("config show --set store.requests.bytes_per_second_min=1");
+    ran.fails(1, &["remove it", "store.requests.timeout_ms"]);
+}
+
+#[test]
 fn the_engine_s_own_file_and_variables_refuse_a_former_key() {
     let home = Home::new();
     let hint = "now named `commit.io_timeout_ms`";

@@ -16,7 +16,7 @@ fn is_withdrawn(key: &str) -> bool {
         "wal" => name == "idle_marker_delay_us",
         "limits" => ["name_bytes_max", "queue_requests_max"].contains(&name),
         "tier" => ["check_interval_ms", "merge_fan_in"].contains(&name),
-        "store.requests" => ["backoff_ms", "backoff_max_ms", "bytes_per_second_min"].contains(&name),
+        "store.requests" => ["backoff_ms", "backoff_max_ms"].contains(&name),
         _ => false,
     }
 }

@@ -28,7 +28,9 @@ use self::mount::Mount;
 pub(crate) use self::mount::MountCheck;
 use self::place::FileStore;
 use super::multipart::staged;
-use super::{Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture, name};
+use super::{
+    Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Progress, StoreError, StoreFuture, name,
+};
 
 /// Objects as files below one folder.
 pub struct Folder {
@@ -128,8 +130,9 @@ impl Folder {
             if operation != Operation::List {
                 name::check(&self.url, operation, name, bytes)?;
             }
-            let (place, owned) = (self.place.clone(), name.to_owned());
-            let done = tokio::task::spawn_blocking(move || work(&*place, &owned)).await;
+            let (place, owned, progress) = (self.place.clone(), name.to_owned(), Progress::nested(None));
+            let work = move || progress.watch_blocking(|| work(&*place, &owned));
+            let done = tokio::task::spawn_blocking(work).await;
             done.map_err(io::Error::other).flatten().map_err(|error| StoreError {
                 store: self.url.clone(),
                 operation,

@@ -16,6 +16,7 @@ mod name;
 #[cfg(not(feature = "remote"))]
 pub(crate) mod no_http;
 pub(crate) mod prefixed;
+mod progress;
 pub(crate) mod race;
 #[cfg(feature = "remote")]
 pub(crate) mod remote;
@@ -44,6 +45,8 @@ pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
 pub(crate) use self::prefixed::Prefixed;
+pub(crate) use self::progress::Progress;
+pub use self::progress::report_progress;
 #[cfg(feature = "etcd")]
 pub(crate) use self::retrying::StatsRecorder;
 pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};
@@ -78,6 +81,8 @@ pub enum Created {
 ///
 /// A name has up to [`NAME_BYTES_MAX`] bytes of letters, digits and `-_.=`, in parts separated by `/`. No
 /// part begins with a dot, and no name is the directory of another: `a` and `a/b` cannot both exist.
+///
+/// A request that may take seconds must [report its progress](report_progress), or it times out.
 pub trait ObjectStore: Send + Sync + 'static {
     /// Where it is, for messages: without secrets.
     fn url(&self) -> &str;

@@ -13,9 +13,6 @@ pub const NAME_BYTES_MAX: usize = 512;
 /// with 64 B for each run of a partition in each segment.
 pub const OBJECT_BYTES_MAX: u64 = (1 << 30) + (1 << 20);
 
-/// Longest of the usual objects, in bytes: only a larger batch, or a large catalog, makes a larger one.
-pub(super) const USUAL_BYTES_MAX: u64 = 64 << 20;
-
 /// Checks the name, and for [`Operation::Create`] the length, of an object.
 ///
 /// # Errors

@@ -10,6 +10,7 @@ mod azure;
 mod cache;
 mod client;
 mod command;
+mod connections;
 mod create;
 mod credentials;
 mod download;

@@ -1,10 +1,13 @@
 //! Adds retries, timeouts and a concurrency limit to any object store.
+//!
+//! Timeouts count from the last byte that [moved](super::report_progress), so they suit any size and link.
 
 mod config;
 mod stats;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,15 +21,15 @@ pub(crate) use self::stats::StatsRecorder;
 pub use self::stats::{OperationStats, StoreStats};
 use super::conditional::{PutOutcome, find_writer};
 use super::listing::list_of_pages;
-use super::name::{OBJECT_BYTES_MAX, USUAL_BYTES_MAX};
 use super::{
-    Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, PART_BYTES, Page, StoreError,
-    StoreFuture,
+    Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, Progress, StoreError, StoreFuture,
 };
 use crate::throttle::LogThrottle;
 
-/// How many times faster than the minimum transfer rate a store is assumed to assemble parts.
-const COMPOSED_FASTER: usize = 8;
+/// A store may be silent for this long for each part that it assembles.
+const COMPOSE_TIME: Duration = Duration::from_millis(500);
+/// After the peer has taken this much, an attempt may have timed out only because a proxy buffers the body.
+const BUFFERED_BYTES_MIN: u64 = 64 << 10;
 /// Reads of an object with a wrong checksum, after which it is taken to be corrupt in the store.
 const CORRUPT_READS_MAX: u32 = 6;
 /// A probe finds the store down when requests have failed for the first of these, or had no response for the
@@ -44,25 +47,35 @@ pub struct RetryingStore {
     recorder: StatsRecorder<Operation>,
     /// Sent and received.
     bytes: [AtomicU64; 2],
+    /// Of all requests together.
+    progress: Progress,
     warnings: LogThrottle,
     /// Objects that were just created, and until when the store may fail to show them.
     recently_created: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// A request, for timeouts and error messages.
+/// An operation, and the limits of its next attempt.
 struct Request<'a> {
     operation: Operation,
     name: &'a str,
-    /// The bytes to transfer, if known in advance.
-    bytes: Option<u64>,
+    /// How long an attempt may go on without moving a byte.
+    silence: Duration,
+    /// How long the operation may go on without progress, and when that time ends.
+    deadline: Duration,
+    end: Instant,
+    /// The most bytes that one of its attempts has moved.
+    farthest: u64,
+    failures: u32,
 }
 
-impl Request<'_> {
-    /// The size to base the next attempt's timeout on. An unknown size is assumed to be small at first, so
-    /// that a hung request is noticed early, and larger after each failure.
-    fn bytes(&self, failures: u32) -> u64 {
-        self.bytes
-            .unwrap_or(((USUAL_BYTES_MAX >> 6) << failures.saturating_mul(3).min(12)).min(OBJECT_BYTES_MAX))
+/// Awaits `work` until `limit`, which may move to a later time meanwhile.
+async fn until<T>(limit: impl Fn() -> Instant, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    loop {
+        match timeout_at(limit(), &mut work).await {
+            Err(_) if limit() > Instant::now() => {}
+            done => return done.ok(),
+        }
     }
 }
 
@@ -75,8 +88,8 @@ impl RetryingStore {
         config.validate()?;
         let permits = Semaphore::new(config.requests_max as usize);
         let (recorder, warnings) = (StatsRecorder::default(), LogThrottle::default());
-        let (bytes, recently_created) = Default::default();
-        Ok(Self { store, config, permits, recorder, bytes, warnings, recently_created })
+        let (bytes, progress, recently_created) = Default::default();
+        Ok(Self { store, config, permits, recorder, bytes, progress, warnings, recently_created })
     }
 
     /// The store that it wraps.
@@ -103,35 +116,43 @@ impl RetryingStore {
         bytes
     }
 
+    fn request<'a>(&self, operation: Operation, name: &'a str) -> Request<'a> {
+        self.long_request(operation, name, Duration::ZERO)
+    }
+
+    /// A request on which the store may work for `extra` time without a sign of progress.
+    fn long_request<'a>(&self, operation: Operation, name: &'a str, extra: Duration) -> Request<'a> {
+        let silence = Duration::from_millis(self.config.timeout_ms) + extra;
+        let deadline = Duration::from_millis(self.config.deadline_ms) + extra;
+        Request {
+            operation,
+            name,
+            silence,
+            deadline,
+            end: Instant::now() + deadline,
+            farthest: 0,
+            failures: 0,
+        }
+    }
+
     /// Retries until success, a permanent failure or the deadline. `send` is told whether the attempt is the
     /// first.
     async fn retry<'a, T>(
         &'a self,
-        request: Request<'_>,
+        mut request: Request<'_>,
         send: impl Fn(bool) -> StoreFuture<'a, T>,
     ) -> Result<T, StoreError> {
-        self.retry_within(self.config.total_timeout(request.bytes(0)), request, send).await
-    }
-
-    async fn retry_within<'a, T>(
-        &'a self,
-        total: Duration,
-        request: Request<'_>,
-        send: impl Fn(bool) -> StoreFuture<'a, T>,
-    ) -> Result<T, StoreError> {
-        let began = Instant::now();
-        let end = began + total;
-        let (mut failures, mut corrupt_reads) = (0, 0);
+        let (began, mut corrupt_reads) = (Instant::now(), 0);
         loop {
-            let error = match self.attempt(&request, failures, end, send(failures == 0)).await {
+            let response = send(request.failures == 0);
+            let error = match self.attempt(&mut request, response).await {
                 Err(error) if error.is_retryable() => error,
                 done => return done,
             };
-            failures += 1;
             corrupt_reads +=
                 u32::from(request.operation == Operation::Get && error.failure == Failure::Damaged);
-            let backoff = self.config.backoff(failures);
-            if Instant::now() + backoff >= end || corrupt_reads == CORRUPT_READS_MAX {
+            let (failures, backoff) = (request.failures, self.config.backoff(request.failures));
+            if Instant::now() + backoff >= request.end || corrupt_reads == CORRUPT_READS_MAX {
                 let reason = format!("{} (tried {failures} times)", error.reason);
                 return Err(StoreError { reason, ..error });
             }
@@ -151,29 +172,50 @@ impl RetryingStore {
 
     async fn attempt<T>(
         &self,
-        request: &Request<'_>,
-        failures: u32,
-        end: Instant,
-        answer: StoreFuture<'_, T>,
+        request: &mut Request<'_>,
+        response: StoreFuture<'_, T>,
     ) -> Result<T, StoreError> {
-        let timed_out = |reason: String| {
-            StoreError::new(self.url(), request.operation, request.name, Failure::Unreachable, &reason)
-        };
-        let Ok(permit) = timeout_at(end, self.permits.acquire()).await else {
+        let Request { operation, name, silence, deadline, end, .. } = *request;
+        let timed_out =
+            |reason: String| StoreError::new(self.url(), operation, name, Failure::Unreachable, &reason);
+        let is_retry = request.failures > 0;
+        request.failures += 1;
+        // While other requests keep a slow link busy, this one waits for its turn.
+        let end = || self.progress.seen().moved_at.map_or(end, |at| end.max(at + deadline));
+        let Some(permit) = until(end, self.permits.acquire()).await else {
             let others = self.config.requests_max;
             return Err(timed_out(format!(
                 "timed out waiting for a request slot: {others} other requests were in flight"
             )));
         };
         let _permit = permit.expect("it is never closed");
-        let began = Instant::now();
-        let last = end.min(began + self.config.attempt_timeout(request.bytes(failures)));
-        let response = timeout_at(last, answer).await;
-        let took = began.elapsed();
-        let result =
-            response.unwrap_or_else(|_| Err(timed_out(format!("timed out after {} ms", took.as_millis()))));
-        let failure = result.as_ref().err().map(|error| error.failure);
-        self.recorder.record(request.operation, failures > 0, took, failure);
+        let (began, progress) = (Instant::now(), Progress::nested(Some(&self.progress)));
+        let moved_at = || progress.seen().moved_at.unwrap_or(began);
+        let response = until(|| end().min(moved_at() + silence), progress.watch(response)).await;
+        let bytes = progress.seen().bytes;
+        // Sending the same bytes again is no progress, or a store that drops each transfer would never fail.
+        if bytes > request.farthest {
+            (request.farthest, request.end) = (bytes, moved_at() + deadline);
+        }
+        let result = response.unwrap_or_else(|| {
+            if bytes >= BUFFERED_BYTES_MIN && matches!(operation, Operation::Create | Operation::Multipart) {
+                request.silence = deadline.min(2 * silence);
+            }
+            Err(timed_out(format!(
+                "timed out: no byte has moved for {} ms",
+                moved_at().elapsed().as_millis()
+            )))
+        });
+        match &result {
+            Err(error) if error.is_retryable() => progress.failed(error),
+            _ => progress.moved(0),
+        }
+        self.recorder.record(
+            operation,
+            is_retry,
+            began.elapsed(),
+            result.as_ref().err().map(|it| it.failure),
+        );
         result
     }
 
@@ -212,8 +254,7 @@ impl ObjectStore for RetryingStore {
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move {
             let store = &*self.store;
-            let length = Some(bytes.len() as u64);
-            let request = Request { operation: Operation::Create, name, bytes: length };
+            let request = self.request(Operation::Create, name);
             let created = self.retry(request, |is_first| {
                 let bytes = bytes.clone();
                 Box::pin(async move {
@@ -236,11 +277,9 @@ impl ObjectStore for RetryingStore {
     }
 
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        // The trial makes many requests, so it gets the timeout of a long transfer.
-        let bytes = Some(self.config.bytes_per_second_min.saturating_mul(super::trial::EXTRA_SECONDS));
-        let request = Request { operation: Operation::Create, name: "trial/", bytes };
-        let total = self.config.total_timeout(0).max(self.config.attempt_timeout(request.bytes(0)));
-        Box::pin(self.retry_within(total, request, |_| self.store.enforces_conditional_create()))
+        let extra = Duration::from_secs(super::trial::EXTRA_SECONDS);
+        let request = self.long_request(Operation::Create, "trial/", extra);
+        Box::pin(self.retry(request, |_| self.store.enforces_conditional_create()))
     }
 
     fn erase_deleted(&self) -> StoreFuture<'_, ()> {
@@ -249,11 +288,13 @@ impl ObjectStore for RetryingStore {
 
     fn probe(&self) -> StoreFuture<'_, ()> {
         Box::pin(async {
-            let (request, began) =
-                (Request { operation: Operation::List, name: "trial/", bytes: Some(0) }, Instant::now());
-            for failures in 0.. {
+            let (began, deadline) = (Instant::now(), PROBE_SILENT_MAX);
+            let mut request =
+                Request { deadline, end: began + deadline, ..self.request(Operation::List, "trial/") };
+            request.silence = request.silence.min(deadline);
+            loop {
                 let listing = self.store.list_page(request.name, "", 1, None);
-                match self.attempt(&request, failures, began + PROBE_SILENT_MAX, listing).await {
+                match self.attempt(&mut request, listing).await {
                     Err(error) if error.is_retryable() && began.elapsed() >= PROBE_FAILING_MAX => {
                         return Err(error);
                     }
@@ -266,7 +307,7 @@ impl ObjectStore for RetryingStore {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        Box::pin(self.retry(Request { operation: Operation::Get, name, bytes: None }, move |_| {
+        Box::pin(self.retry(self.request(Operation::Get, name), move |_| {
             Box::pin(async move {
                 let read = self.store.get(name).await.map(|bytes| self.received(bytes));
                 read.map_err(|error| self.allow_for_visibility_lag(error))
@@ -275,7 +316,7 @@ impl ObjectStore for RetryingStore {
     }
 
     fn read_back<'a>(&'a self, name: &'a str) -> StoreFuture<'a, (u64, u32)> {
-        Box::pin(self.retry(Request { operation: Operation::Get, name, bytes: None }, move |_| {
+        Box::pin(self.retry(self.request(Operation::Get, name), move |_| {
             Box::pin(async move {
                 self.store.read_back(name).await.map_err(|error| self.allow_for_visibility_lag(error))
             })
@@ -283,7 +324,7 @@ impl ObjectStore for RetryingStore {
     }
 
     fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
-        Box::pin(self.retry(Request { operation: Operation::Info, name, bytes: Some(0) }, move |_| {
+        Box::pin(self.retry(self.request(Operation::Info, name), move |_| {
             Box::pin(async move {
                 self.store.attest(name).await.map_err(|error| self.allow_for_visibility_lag(error))
             })
@@ -291,8 +332,7 @@ impl ObjectStore for RetryingStore {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        let bytes = Some(range.end.saturating_sub(range.start));
-        Box::pin(self.retry(Request { operation: Operation::GetRange, name, bytes }, move |_| {
+        Box::pin(self.retry(self.request(Operation::GetRange, name), move |_| {
             let range = range.clone();
             Box::pin(async move {
                 let read = self.store.get_range(name, range).await.map(|bytes| self.received(bytes));
@@ -302,7 +342,7 @@ impl ObjectStore for RetryingStore {
     }
 
     fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        Box::pin(self.retry(Request { operation: Operation::Info, name, bytes: Some(0) }, move |_| {
+        Box::pin(self.retry(self.request(Operation::Info, name), move |_| {
             Box::pin(async move {
                 let found = self.store.info(name).await?;
                 if found.is_some() {
@@ -327,17 +367,15 @@ impl ObjectStore for RetryingStore {
         max: usize,
         token: Option<&'a str>,
     ) -> StoreFuture<'a, Page> {
-        let request = Request { operation: Operation::List, name: prefix, bytes: Some(0) };
+        let request = self.request(Operation::List, prefix);
         Box::pin(self.retry(request, move |_| self.store.list_page(prefix, after, max, token)))
     }
 
     fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        let (bytes, completes) = match &step {
-            Multipart::Part { bytes, .. } => (bytes.len(), false),
-            Multipart::Complete { receipts, .. } => (receipts.len() * (PART_BYTES / COMPOSED_FASTER), true),
-            Multipart::Begin | Multipart::Close { .. } => (0, false),
-        };
-        let request = Request { operation: Operation::Multipart, name, bytes: Some(bytes as u64) };
+        let parts =
+            if let Multipart::Complete { receipts, .. } = &step { Some(receipts.len()) } else { None };
+        let request = self.long_request(Operation::Multipart, name, COMPOSE_TIME * parts.unwrap_or(0) as u32);
+        let completes = parts.is_some();
         Box::pin(self.retry(request, move |is_first| {
             let step = step.clone();
             Box::pin(async move {
@@ -354,8 +392,6 @@ impl ObjectStore for RetryingStore {
 
     fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.forget(name);
-        Box::pin(self.retry(Request { operation: Operation::Delete, name, bytes: Some(0) }, move |_| {
-            self.store.delete(name)
-        }))
+        Box::pin(self.retry(self.request(Operation::Delete, name), move |_| self.store.delete(name)))
     }
 }

@@ -25,7 +25,7 @@ pub struct TierConfigError {
 pub struct TierConfig {
     /// The approximate size of an object. `auto` is 16 MiB, or less under a memory limit. At that size,
     /// stores are as fast as with larger objects, and a failed upload wastes little. Batches are not split,
-    /// so an object may exceed it by one batch.
+    /// so an object may exceed it by one batch. Objects are smaller on a slow link, and just after a start.
     #[serde(with = "auto")]
     pub object_bytes_max: u64,
     /// An upload starts when a shard has this many new bytes.

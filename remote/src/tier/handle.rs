@@ -4,6 +4,7 @@ mod closing;
 mod contents;
 mod embedded;
 mod ext;
+mod stall;
 mod start;
 
 use std::sync::{Arc, Weak};

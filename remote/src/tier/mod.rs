@@ -11,6 +11,7 @@
 //! | `context` | What those two tasks share: the log, the store and the ownership of the manifest. |
 //! | `committer` | The task that commits the changes of all other tasks and nodes to the manifest. |
 //! | `status`, `health` | Hold the counters, the upload backlog and the partitions' settings. |
+//! | `pace` | Fits the size of uploads to the link. |
 //! | `read_only` | Serves the fetches of a process that does not own the store, and follows its manifest. |
 //! | `ranges`, `read` | Tell the shards which offsets are in the store, and serve those offsets. |
 //! | `cursors` | Copies the cursors of subscriptions to the manifest, and restores them from it. |
@@ -42,6 +43,7 @@ pub(crate) mod maintenance;
 pub(crate) mod manifest;
 mod names;
 pub(crate) mod owner;
+mod pace;
 mod panics;
 mod ranges;
 mod read;

@@ -19,6 +19,7 @@ use super::health::Health;
 use super::lifetime::Lifetime;
 use super::manifest::edit::TieredPartition;
 use super::manifest::root::SharedCatalog;
+use super::pace::Pace;
 use super::roles::Roles;
 use crate::throttle::LogThrottle;
 
@@ -132,6 +133,7 @@ pub(crate) struct Shared {
     /// Uploads have added so many runs to the root that rewriting should not wait for the next pass.
     pub many_runs: Notify,
     pub health: Health,
+    pub pace: Pace,
     /// The settings that replace those of `set_compaction` during an erasure.
     pub forced_compactions: Mutex<BTreeMap<PartitionId, KeyCompaction>>,
     /// Garbage whose grace period has passed since an earlier process saw it.
@@ -249,10 +251,6 @@ impl Shared {
         status.uploaded_objects += objects as u64;
         status.uploaded_bytes += bytes;
         status.last_failure = None;
-    }
-
-    pub(crate) fn uploaded_bytes(&self) -> u64 {
-        lock(&self.counters).status.uploaded_bytes
     }
 
     pub(crate) fn retain(&self, partition: PartitionId, retention: Retention) {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Shared;
@@ -20,6 +19,8 @@ const DELAY_WITHOUT_SAMPLES: Duration = Duration::from_millis(500);
 const MARGIN: Duration = Duration::from_millis(10);
 /// Below this size, the latency of a request hardly depends on it.
 const SMALL_BYTES: usize = 1 << 20;
+/// The delay between hedges doubles up to this.
+const REPLACE_AFTER_MAX: Duration = Duration::from_mins(1);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The latency and the size of recent uploads.
@@ -50,27 +51,32 @@ pub(super) async fn upload(
     bytes: Bytes,
     mut hedge_after: Duration,
 ) -> (PutOutcome, Duration) {
-    let attempt = || async {
-        let start = Instant::now();
-        put_if_absent(&*wal.store, &name, bytes.clone()).await.map(|outcome| (outcome, start.elapsed()))
+    let attempt = || {
+        Box::pin(async {
+            let start = Instant::now();
+            put_if_absent(&*wal.store, &name, bytes.clone()).await.map(|outcome| (outcome, start.elapsed()))
+        })
     };
-    let mut attempts = FuturesUnordered::from_iter([attempt()]);
+    let mut attempts = vec![attempt()];
     loop {
-        match timeout(hedge_after, attempts.select_next_some()).await {
-            Ok(Ok(done)) => return done,
-            Ok(Err(error)) => {
+        match timeout(hedge_after, select_all(&mut attempts)).await.map(|(result, at, _)| (result, at)) {
+            Ok((Ok(done), _)) => return done,
+            Ok((Err(error), at)) => {
                 wal.warn("upload an object", &error);
+                drop(attempts.remove(at));
                 if attempts.is_empty() {
                     sleep(RETRY_AFTER).await;
                     attempts.push(attempt());
                 }
             }
-            Err(_) if attempts.len() < ATTEMPTS_MAX => {
+            // A request that trickles never times out, so a new one replaces the newest. The older ones go
+            // on, in case the link is what is slow.
+            Err(_) => {
                 wal.count(|stats| stats.hedges += 1);
+                attempts.truncate(ATTEMPTS_MAX - 1);
                 attempts.push(attempt());
-                hedge_after = hedge_after.saturating_mul(2).min(hedge_after.max(10 * RETRY_AFTER));
+                hedge_after = hedge_after.saturating_mul(2).min(hedge_after.max(REPLACE_AFTER_MAX));
             }
-            Err(_) => {}
         }
     }
 }

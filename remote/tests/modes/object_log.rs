@@ -52,6 +52,19 @@ pub(super) fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[test]
+fn requests_that_never_time_out_do_not_hold_a_commit() {
+    let faulty = Faulty::new(0);
+    let mut config = config();
+    config.requests.timeout_ms = 3_600_000;
+    config.requests.deadline_ms = 3_600_000;
+    let log = ObjectLog::open(faulty.clone(), config).unwrap();
+    let partition = log.partition("p", diskless()).wait().unwrap();
+    faulty.plan(&[(Operation::Create, STREAMS, Fate::Hangs); 4]);
+    partition.append("a").wait().unwrap();
+    assert_eq!(faulty.still_planned(), 0);
+}
+
+#[test]
 fn an_omitted_option_stays_and_a_stated_default_resets_it() {
     let (bucket, config) = (Memory::default(), config());
     let run = |options: PartitionOptions| {

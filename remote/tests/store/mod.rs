@@ -23,6 +23,8 @@ mod renewal;
 mod responses;
 #[cfg(feature = "remote")]
 pub(crate) mod server;
+#[cfg(feature = "remote")]
+mod sockets;
 mod suite;
 #[cfg(feature = "remote")]
 mod trial;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::store::{Created, Failure, ObjectStore, Operation, StoreError, StoreFuture};
-use thalweg_remote::store::{RetryConfig, RetryingStore};
+use thalweg_remote::store::{RetryConfig, RetryingStore, report_progress};
 use tokio::time::{Instant, sleep};
 
 /// What the store does with a request.
@@ -17,6 +17,12 @@ enum Mood {
     Hang,
     Fail(Failure),
     LoseAnswer,
+    /// Moves 100 kB every 5 s, so many times.
+    Crawl(u32),
+    /// The same, and then the connection breaks.
+    BreakAfter(u32),
+    /// A proxy takes the whole body at once, and needs so many seconds to pass it on.
+    Buffer(u64),
 }
 
 /// A store in memory that has its moods, one for each request, and then none.
@@ -36,11 +42,23 @@ impl Hook for Moody {
         self.most_under_way.fetch_max(self.under_way.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         let mood = self.moods.lock().unwrap().pop_front();
         sleep(Duration::from_millis(10)).await;
+        if let Some(Mood::Crawl(steps) | Mood::BreakAfter(steps)) = mood {
+            for _ in 0..steps {
+                sleep(Duration::from_secs(5)).await;
+                report_progress(100_000);
+            }
+        } else if let Some(Mood::Buffer(seconds)) = mood
+            && let Some(body) = &request.body
+        {
+            report_progress(body.len() as u64);
+            sleep(Duration::from_secs(seconds)).await;
+        }
         let response = match mood {
+            Some(Mood::BreakAfter(_)) => Err(request.error(Failure::Unreachable)),
             Some(Mood::Hang) => std::future::pending().await,
             Some(Mood::Fail(failure)) => Err(request.error(failure)),
             Some(Mood::LoseAnswer) => send.await.and(Err(request.error(Failure::Unreachable))),
-            None => send.await,
+            None | Some(Mood::Crawl(_) | Mood::Buffer(_)) => send.await,
         };
         self.under_way.fetch_sub(1, Ordering::SeqCst);
         response
@@ -76,6 +94,31 @@ async fn the_deadline_holds_whatever_the_store_does() {
         let took = began.elapsed().as_millis();
         assert!((19_000..=25_000).contains(&took), "{took} ms");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_that_moves_has_no_time_limit_and_neither_has_the_queue_after_it() {
+    let config = RetryConfig { requests_max: 1, ..RetryConfig::default() };
+    let (_, store) = patient(&[Mood::Crawl(1000); 2], config);
+    let (created, read) = tokio::join!(store.create("a", "b".into()), store.get("a"));
+    assert_eq!((created.unwrap(), read.unwrap()), (Created::Yes, "b".into()));
+    assert!(store.stats().operations.values().all(|it| it.retries == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_attempt_that_gets_further_extends_the_deadline() {
+    let further = [Mood::BreakAfter(30), Mood::BreakAfter(40), Mood::Crawl(50)];
+    assert_eq!(patient(&further, RetryConfig::default()).1.info("a").await.unwrap(), None);
+    let (_, store) = patient(&[Mood::BreakAfter(30); 100], RetryConfig::default());
+    let error = store.get("a").await.unwrap_err();
+    assert!(error.to_string().contains("tried 2 times"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_a_proxy_buffers_gets_more_time_with_each_attempt() {
+    let (_, store) = patient(&[Mood::Buffer(35); 100], RetryConfig::default());
+    assert_eq!(store.create("a", vec![0; 1 << 20].into()).await.unwrap(), Created::Yes);
+    assert_eq!(store.stats().operations[&Operation::Create].retries, 2);
 }
 
 #[tokio::test(start_paused = true)]

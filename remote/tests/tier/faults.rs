@@ -35,7 +35,6 @@ impl Drop for Seed {
 fn hasty(store: Arc<dyn ObjectStore>, deadline_ms: u64) -> Arc<dyn ObjectStore> {
     let config = RetryConfig {
         timeout_ms: 10,
-        bytes_per_second_min: 1 << 30,
         deadline_ms,
         backoff_ms: 1,
         backoff_max_ms: 5,

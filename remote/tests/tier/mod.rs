@@ -32,6 +32,7 @@ mod sending;
 mod shared;
 mod single;
 mod sizes;
+mod slow_link;
 mod times;
 mod trouble;
 mod truth;

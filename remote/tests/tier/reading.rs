@@ -10,6 +10,7 @@ use thalweg::internal::LogExt;
 use thalweg::{Config, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_io::isolation::ran_in_child;
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::{Operation, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::timeout;
@@ -101,6 +102,7 @@ fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: 
     world.config.upload_bytes_min = u64::MAX;
     world.config.upload_age_max_ms = 3_600_000;
     world.open();
+    world.tier().assume_fast_link();
     let a = world.create("a", 1 << 20);
     for _ in 0..11 {
         let append = |_| a.append((0..batch_records).map(|_| Record::new(vec![7; 1000])).collect::<Vec<_>>());

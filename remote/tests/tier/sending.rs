@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg_remote::internal::store::Hooked;
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::{Failure, Operation};
 use tokio::time::timeout;
 
@@ -26,6 +27,7 @@ fn with_backlog(records: u64, object_bytes_max: u64, fate: Fate) -> (World, Arc<
     (world.config.uploads_max, world.config.object_bytes_max) = (2, object_bytes_max);
     world.adjust = |config| config.segment.check_interval_ms = 60_000; // nobody else reads
     world.open();
+    world.tier().assume_fast_link();
     (world, faulty)
 }
 

@@ -6,26 +6,38 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, pread, retry_on_intr};
 use thalweg_io::{AlignedBuf, BLOCK};
 
+use crate::store::report_progress;
 use crate::{memory, stretches};
 
 /// Smaller transfers use buffered I/O.
 const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// The size of one direct read or write.
 const REQUEST_BYTES: usize = 1 << 20;
+/// The size of the first one, and of those after a slow one: a mount on a slow link must show progress too.
+const SMALL_REQUEST_BYTES: usize = 64 << 10;
+const SLOW_REQUEST: Duration = Duration::from_millis(100);
+
+/// Reports a request that has moved `bytes`, and returns the size of the next.
+fn completed(bytes: usize, began: Instant) -> usize {
+    report_progress(bytes as u64);
+    if began.elapsed() < SLOW_REQUEST { REQUEST_BYTES } else { SMALL_REQUEST_BYTES }
+}
 
 /// Writes `bytes` into a file that ends at `position`.
 pub(super) fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut done = 0;
+    let (mut done, mut size) = (0, SMALL_REQUEST_BYTES);
     if bytes.len() >= DIRECT_BYTES_MIN && set_direct(file, true).is_ok() {
-        for piece in bytes.chunks(REQUEST_BYTES) {
+        while let Some(piece) = bytes[done..].chunks(size).next() {
+            let began = Instant::now();
             match file.write_all_at(&AlignedBuf::padded(piece), position + done as u64) {
-                Ok(()) => done += piece.len(),
+                Ok(()) => (done, size) = (done + piece.len(), completed(piece.len(), began)),
                 // Some file systems accept `O_DIRECT`, but refuse direct writes.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => break,
                 Err(error) => return Err(error),
@@ -35,7 +47,10 @@ pub(super) fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> 
         // The last block was padded.
         file.set_len(position + done as u64)?;
     }
-    file.write_all_at(&bytes[done..], position + done as u64)
+    file.write_all_at(&bytes[done..], position + done as u64)?;
+    // If the sync of these bytes times out, the next attempt then gets more time.
+    report_progress((bytes.len() - done) as u64);
+    Ok(())
 }
 
 /// Reads a range of a file. Fails if the file is too short.
@@ -63,10 +78,10 @@ fn read_direct(file: &File, range: &Range<u64>, mut take: impl FnMut(&[u8])) -> 
         return Ok(range.start);
     }
     let mut buf = AlignedBuf::to_fill(REQUEST_BYTES);
-    let mut at = range.start;
+    let (mut at, mut size) = (range.start, SMALL_REQUEST_BYTES);
     while at < range.end {
-        let start = at / BLOCK as u64 * BLOCK as u64;
-        let wanted = (range.end - start).next_multiple_of(BLOCK as u64).min(REQUEST_BYTES as u64);
+        let (start, began) = (at / BLOCK as u64 * BLOCK as u64, Instant::now());
+        let wanted = (range.end - start).next_multiple_of(BLOCK as u64).min(size as u64);
         buf.set_len(wanted as usize);
         let read = match retry_on_intr(|| pread(file, &mut buf[..], start)) {
             Err(Errno::INVAL) => break,
@@ -77,7 +92,7 @@ fn read_direct(file: &File, range: &Range<u64>, mut take: impl FnMut(&[u8])) -> 
             break;
         }
         take(&buf[(at - start) as usize..(end - start) as usize]);
-        at = end;
+        (at, size) = (end, completed(read as usize, began));
         if read < wanted {
             break;
         }

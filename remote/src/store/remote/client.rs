@@ -21,12 +21,20 @@ const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CA_BUNDLES: [&str; 2] = ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
 
 /// Two connection pools. Clones share them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Clients {
     /// Goes through the proxy that the environment names.
     pub(super) proxied: Client,
     /// For metadata services: behind a proxy they would return the identity of the proxy's machine.
     pub(super) direct: Client,
+    /// Starts another client like `proxied`, with its own pool.
+    pub(super) builder: Arc<dyn Fn() -> ClientBuilder + Send + Sync>,
+}
+
+impl std::fmt::Debug for Clients {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Clients").finish_non_exhaustive()
+    }
 }
 
 impl Clients {
@@ -42,15 +50,16 @@ impl Clients {
         let verifier = verifier(env, ca_bundle.or_else(|| env.first(&CA_BUNDLES)), needs_tls)?;
         let tls = verifier.into_config().with_no_client_auth();
         let resolver = Arc::new(Resolver::default());
-        let builder = |timeout| {
+        let builder = move |timeout| {
             // A signed request is not valid elsewhere, and retries are counted by the caller.
             let builder = Client::builder().redirect(redirect::Policy::none()).retry(retry::never());
             let builder = builder.dns_resolver(resolver.clone());
             builder.tls_backend_preconfigured(tls.clone()).http1_only().connect_timeout(timeout).no_proxy()
         };
-        let proxied = proxies(env)?.into_iter().fold(builder(CONNECT_TIMEOUT), ClientBuilder::proxy);
+        let (proxies, direct) = (proxies(env)?, builder(DIRECT_CONNECT_TIMEOUT));
+        let proxied = move || proxies.iter().cloned().fold(builder(CONNECT_TIMEOUT), ClientBuilder::proxy);
         let build = |builder: ClientBuilder| builder.build().map_err(|error| with_causes(&error));
-        Ok(Clients { proxied: build(proxied)?, direct: build(builder(DIRECT_CONNECT_TIMEOUT))? })
+        Ok(Clients { proxied: build(proxied())?, direct: build(direct)?, builder: Arc::new(proxied) })
     }
 }
 

@@ -20,8 +20,10 @@ use super::attest::stated_checksum;
 use super::aws::UploadHeaders;
 use super::cache::{Cache, Expiring};
 use super::client::{Clients, describe};
+use super::connections::Lanes;
 use super::credentials::reason;
 use super::responses::{Cause, error_of, refuses_credentials};
+use crate::store::report_progress;
 use crate::{memory, stretches};
 
 /// Most memory that is taken for an answer before its bytes have come: a usual object at its largest.
@@ -47,14 +49,14 @@ impl<K: Expiring> Signing<K> {
 
 /// Signs and sends the requests of one store.
 pub(super) struct Transport<K> {
-    client: reqwest::Client,
+    lanes: Lanes,
     signing: Option<Signing<K>>,
     upload_headers: UploadHeaders,
 }
 
 impl<K: Expiring> Transport<K> {
     pub(super) fn new(clients: Clients, signing: Option<Signing<K>>) -> Self {
-        Transport { client: clients.proxied, signing, upload_headers: UploadHeaders::default() }
+        Transport { lanes: Lanes::new(clients), signing, upload_headers: UploadHeaders::default() }
     }
 
     pub(super) fn with_headers(self, upload_headers: UploadHeaders) -> Self {
@@ -102,10 +104,11 @@ impl<K: Expiring> Transport<K> {
     }
 
     async fn exchange(&self, head: Head, body: Buffer) -> opendal::Result<Response<Bytes>> {
+        let (lane, bytes) = (self.lanes.take().map_err(broken)?, body.len() as u64);
         let request =
             Request::from_parts(head, reqwest::Body::wrap(Sent(body))).try_into().map_err(broken)?;
         // Whole objects are wanted in one piece anyway, and only then can they be checked.
-        collect(self.client.execute(request).await.map_err(broken)?).await
+        collect(lane.send(request, bytes).await.map_err(broken)?).await.inspect(|_| self.lanes.put_back(lane))
     }
 }
 
@@ -161,6 +164,10 @@ async fn collect(mut response: reqwest::Response) -> opendal::Result<Response<By
     let mut bytes = memory::take(announced.min(ANNOUNCED_BYTES_MAX));
     while let Some(chunk) = response.chunk().await.map_err(broken)? {
         stretches::append(&mut bytes, &chunk);
+        // Error pages must not keep a failing request alive.
+        if response.status().is_success() {
+            report_progress(chunk.len() as u64);
+        }
     }
     Ok(Response::<reqwest::Body>::from(response).map(|_| memory::share(bytes)))
 }

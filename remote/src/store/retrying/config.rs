@@ -5,19 +5,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::backoff::Backoff;
-use crate::store::name::USUAL_BYTES_MAX;
 
 /// The settings of a [`RetryingStore`](super::RetryingStore).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetryConfig {
-    /// Timeout for one attempt, in ms, excluding transfer time. A busy store responds within a second or two.
+    /// An attempt is retried when no byte has moved for this long, in ms. A slow transfer has no time limit.
     pub timeout_ms: u64,
-    /// Slowest acceptable transfer rate, which sets the transfer time added to the timeout. At 2 MiB/s, an
-    /// object of 64 MiB gets 32 s.
-    pub bytes_per_second_min: u64,
-    /// Timeout for an operation including its retries, in ms. It allows two attempts at 64 MiB, and is
-    /// extended for larger objects.
+    /// An operation fails when its attempts have made no progress for this long, in ms.
     pub deadline_ms: u64,
     /// Longest backoff before the first retry, in ms. It doubles with each retry.
     pub backoff_ms: u64,
@@ -33,7 +28,6 @@ impl Default for RetryConfig {
     fn default() -> Self {
         Self {
             timeout_ms: 10_000,
-            bytes_per_second_min: 2 << 20,
             deadline_ms: 90_000,
             backoff_ms: 100,
             backoff_max_ms: 5_000,
@@ -63,7 +57,6 @@ impl RetryConfig {
     pub fn validate(&self) -> Result<(), RetryConfigError> {
         let least_one = [
             ("timeout_ms", self.timeout_ms),
-            ("bytes_per_second_min", self.bytes_per_second_min),
             ("backoff_ms", self.backoff_ms),
             ("requests_max", self.requests_max.into()),
         ];
@@ -88,18 +81,6 @@ impl RetryConfig {
         )
     }
 
-    /// The timeout of one attempt that transfers this many bytes.
-    pub(super) fn attempt_timeout(&self, bytes: u64) -> Duration {
-        Duration::from_millis(self.timeout_ms)
-            + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second_min as f64)
-    }
-
-    /// The timeout of all attempts together.
-    pub(super) fn total_timeout(&self, bytes: u64) -> Duration {
-        let more = bytes.saturating_sub(USUAL_BYTES_MAX) as f64 / self.bytes_per_second_min as f64;
-        Duration::from_millis(self.deadline_ms) + Duration::from_secs_f64(2.0 * more)
-    }
-
     /// The delay after this many failed attempts.
     pub(super) fn backoff(&self, failures: u32) -> Duration {
         Backoff { first_ms: self.backoff_ms, max_ms: self.backoff_max_ms }.jittered(failures)
@@ -109,7 +90,6 @@ impl RetryConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::OBJECT_BYTES_MAX;
 
     #[test]
     fn pauses_grow_up_to_the_longest() {
@@ -117,15 +97,6 @@ mod tests {
         for (failures, longest) in [(1, 10), (2, 20), (3, 40), (4, 70), (5, 70), (u32::MAX, 70)] {
             let backoff = config.backoff(failures).as_millis();
             assert!((longest / 2..=longest).contains(&backoff), "{failures}: {backoff} ms");
-        }
-    }
-
-    #[test]
-    fn an_object_of_any_size_has_the_time_for_two_tries() {
-        let config = RetryConfig::default();
-        assert_eq!(config.total_timeout(1 << 20).as_secs(), 90);
-        for bytes in [1, USUAL_BYTES_MAX, OBJECT_BYTES_MAX] {
-            assert!(config.total_timeout(bytes) > 2 * config.attempt_timeout(bytes), "{bytes} B");
         }
     }
 

@@ -17,17 +17,16 @@ use thalweg_io::small_file;
 use tokio::time::{Instant, sleep};
 
 use super::Tier;
+use super::stall::{stalled, with_cause};
 use crate::tier::commands::Job as UploadJob;
 use crate::tier::maintenance::task::Job;
 use crate::tier::ranges::find_partition;
 use crate::tier::upload::backlog::measure;
 use crate::tier::upload::metadata::is_synced;
 
-/// A close gives up when no upload has completed for this long.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 /// Without a timeout, a pass has this long in all to complete the rewrite that it has begun.
 const PASS_TIME_MAX: Duration = Duration::from_mins(1);
-/// How often a close looks at its timeout, and at the progress of uploads.
+/// How often a close checks its timeout.
 const RECHECK: Duration = Duration::from_millis(100);
 
 pub(crate) const NOTE_NAME: &str = "STORE-GARBAGE";
@@ -48,7 +47,7 @@ pub(super) struct Run {
 impl Run {
     /// Fails only if the store lacks records or other changes.
     pub(super) async fn finish(&self, tier: &Tier) -> Result<(), String> {
-        let mut timed_out = std::pin::pin!(self.timed_out());
+        let mut timed_out = std::pin::pin!(self.timed_out(tier));
         let uploading = async {
             let flushed = tier.submit(UploadJob::Flush).await;
             flushed.and(tier.submit(UploadJob::Sync).await)
@@ -56,8 +55,8 @@ impl Run {
         let reason = tokio::select! {
             biased;
             uploaded = uploading => uploaded.err().map(|error| error.to_string()),
-            () = &mut timed_out => Some("the close has timed out".to_owned()),
-            () = stalled(tier) => Some(format!("no upload has completed for {} s", CLOSE_PATIENCE.as_secs())),
+            () = &mut timed_out => Some(with_cause("the close has timed out", &tier.shared)),
+            error = stalled(&*tier.store, &tier.shared) => Some(error.to_string()),
         };
         match reason {
             Some(reason) => self.check_uploaded(tier, &reason).await,
@@ -69,12 +68,13 @@ impl Run {
     }
 
     /// Resolves when the close has used up its timeout, which another thread may set or shorten meanwhile.
-    async fn timed_out(&self) {
+    async fn timed_out(&self, tier: &Tier) {
         let mut deadline = None;
         loop {
             let now = Instant::now();
             let from_now = self.log.close_limit().and_then(|timeout| now.checked_add(timeout));
             deadline = deadline.into_iter().chain(from_now).min();
+            tier.shared.pace.end_by(deadline);
             match deadline {
                 Some(deadline) if deadline <= now => return,
                 Some(deadline) => sleep(RECHECK.min(deadline - now)).await,
@@ -131,18 +131,6 @@ impl Run {
             },
             () = timed_out => {}
             () = sleep(PASS_TIME_MAX), if timeout.is_none() => {}
-        }
-    }
-}
-
-async fn stalled(tier: &Tier) {
-    let mut uploaded_bytes = tier.shared.uploaded_bytes();
-    let mut progressed_at = Instant::now();
-    while progressed_at.elapsed() < CLOSE_PATIENCE {
-        sleep(RECHECK).await;
-        if tier.shared.uploaded_bytes() > uploaded_bytes {
-            uploaded_bytes = tier.shared.uploaded_bytes();
-            progressed_at = Instant::now();
         }
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Tier;
 use super::closing::Run;
+use super::stall::stalled;
 use crate::store::ObjectStore;
 use crate::threads::block_on;
 use crate::tier::commands::Job;
@@ -82,14 +83,25 @@ fn explain(log: &Log, error: TierError) -> TierError {
 }
 
 /// Uploads all durable records of a log that was [opened](crate::open) with a store, and blocks until the
-/// store has them. During an outage, it fails when the retries of a request end, after 90 s.
+/// store has them. It fails with the cause when no byte has moved for 10 s, or within about a second if the
+/// store refuses connections or credentials. Uploads are then retried in the background.
 ///
 /// # Errors
 /// [`TierError`]; the records stay on disk. [`TierError::NotOwner`] if the directory does not own its store.
 /// [`TierError::Stopped`] if the log has no store, or is closed.
 pub fn upload(log: &Log) -> Result<(), TierError> {
-    let uploader = with_tier(log, |tier| tier.commands.0.clone()).ok_or(TierError::Stopped);
-    uploader.and_then(|it| block_on(it.submit(Job::Flush))).map_err(|error| explain(log, error))
+    let uploading = with_tier(log, |tier| {
+        let (uploader, store, shared) = (tier.commands.0.clone(), tier.store.clone(), tier.shared.clone());
+        tier.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                uploaded = uploader.submit(Job::Flush) => uploaded,
+                error = stalled(&*store, &shared) => Err(error.into()),
+            }
+        })
+    });
+    let uploaded = uploading.and_then(|task| block_on(task).ok());
+    uploaded.unwrap_or(Err(TierError::Stopped)).map_err(|error| explain(log, error))
 }
 
 /// Applies `store_retention`, deletions and compaction to the store now, and blocks until that is done.

@@ -1,6 +1,7 @@
 //! What a broker asks of a [`Tier`], beyond the methods for programs.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg::internal::{RetentionHold, StateSnapshot};
@@ -61,6 +62,9 @@ pub trait TierExt {
     /// Names the partitions that a start or a recovery needs, beside that of
     /// [`set_metadata`](Self::set_metadata). Their objects get spare copies. Only the first call counts.
     fn set_metadata_prefix(&self, prefix: &'static str);
+
+    /// Skips the small first uploads that measure the link, so that a test gets objects of the full size.
+    fn assume_fast_link(&self);
 
     /// Whether `store` has the newest version of the manifest that this log knows.
     ///
@@ -185,6 +189,10 @@ impl TierExt for Tier {
 
     fn set_metadata_prefix(&self, prefix: &'static str) {
         self.shared.metadata_prefix.get_or_init(|| prefix);
+    }
+
+    fn assume_fast_link(&self) {
+        self.shared.pace.record(u64::MAX, Duration::ZERO, Duration::ZERO);
     }
 
     async fn has_manifest_in(&self, store: &dyn ObjectStore) -> Result<bool, StoreError> {

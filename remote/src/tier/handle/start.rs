@@ -112,7 +112,7 @@ fn spawn_tasks(
     tasks.spawn(keep_deleting(cx.deleter.clone(), cx.shared.clone()));
     tasks.spawn(keep_measuring(cx.log.clone(), cx.shared.clone()));
     tasks.spawn(keep_finding_holds(cx.clone()));
-    tasks.spawn(Uploader::new(cx.clone()).run(uploads));
+    tasks.spawn(cx.shared.pace.progress.watch(Uploader::new(cx.clone()).run(uploads)));
     tasks.spawn(serve_erasures(cx.clone(), maintainer));
     tasks.spawn(Maintainer::new(cx.clone()).run(passes));
     tasks
@@ -258,7 +258,7 @@ impl Tier {
         cx.begin(takes_over).await?;
         trouble.map_or_else(|| cx.confirm_claim(), |error| cx.shared.failed(&error));
         let mut tasks = spawn_tasks(&cx, uploads, passes, maintainer.clone());
-        tasks.spawn(committer);
+        tasks.spawn(cx.shared.pace.progress.watch(committer));
         Ok(Tier {
             store: cx.store.clone(),
             deleter: cx.deleter.clone(),

@@ -2,6 +2,7 @@
 //! at a time.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{StreamExt, stream};
 
@@ -16,6 +17,8 @@ use crate::tier::error::TierError;
 
 /// Objects per step, as a multiple of `uploads_max`.
 const OBJECTS_PER_SLOT: usize = 4;
+/// Merging leaves a saturated link to the uploads, unless the root has this many runs.
+const UNMERGED_RUNS_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct Rewrites {
@@ -68,7 +71,9 @@ impl Rewrites {
         };
         let mut objects = plan(layouts, &cx.config, |layout, at| self.purge.wants(layout, at));
         let is_due = |piece: &Piece| piece.runs.iter().any(|run| self.purge.is_due(run.file));
-        objects.retain(|pieces| !self.is_erasing || pieces.iter().any(is_due));
+        let yields =
+            cx.shared.pace.is_saturated.load(Relaxed) && cx.catalog().root_runs() < UNMERGED_RUNS_MAX;
+        objects.retain(|pieces| !(self.is_erasing || yields) || pieces.iter().any(is_due));
         objects.into()
     }
 

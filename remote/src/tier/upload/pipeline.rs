@@ -193,7 +193,7 @@ impl<'a> UploadPipeline<'a> {
             // Take permits in plan order, not as objects are built: an object is useless without its
             // predecessors.
             let (free, slots) = (self.slots.clone().try_acquire_owned(), self.slots.clone());
-            let task = self.tasks.spawn(async move {
+            let upload = async move {
                 let slot = async {
                     if let Ok(slot) = free { Ok(slot) } else { slots.clone().acquire_owned().await }
                 };
@@ -207,7 +207,8 @@ impl<'a> UploadPipeline<'a> {
                     uploaded = Some(send(&*store, image, identity).await.inspect_err(|_| slots.close())?);
                 }
                 Ok(Outcome { uploaded, unfinished })
-            });
+            };
+            let task = self.tasks.spawn(self.cx.shared.pace.progress.watch(upload));
             self.plan_indexes.insert(task.id(), self.started.len() - 1);
         }
     }

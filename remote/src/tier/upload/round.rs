@@ -1,12 +1,14 @@
 //! One upload round: plans what is due on all shards, uploads it, and commits it to the remote manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use thalweg::detail::ShardId;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::manifest::SegmentKind;
 use thalweg::{FetchError, Offset, PartitionId};
+use tokio::time::Instant;
 
 use super::backlog::measure;
 use super::entries::{Entries, Planned, needs_entry};
@@ -48,17 +50,14 @@ pub(super) struct Turns {
     /// Runs that were uploaded since rewriting was last woken.
     runs: usize,
     pub(super) synced: Synced,
+    /// How many rounds in a row found no records in their window, as after a compaction. Each doubles it.
+    empty_rounds: u32,
 }
 
 impl Turns {
     pub(super) fn new(shards: usize) -> Turns {
-        Turns {
-            first_shard: 0,
-            last: vec![PartitionId(0); shards],
-            unread: BTreeSet::new(),
-            runs: 0,
-            synced: Synced::default(),
-        }
+        let (first_shard, unread, runs, synced, empty_rounds) = Default::default();
+        Turns { first_shard, last: vec![PartitionId(0); shards], unread, runs, synced, empty_rounds }
     }
 }
 
@@ -107,6 +106,10 @@ impl Uploader {
         let mut shards: Vec<_> = measure(&cx.log, &cx.shared).await.into_iter().enumerate().collect();
         self.turns.first_shard = (self.turns.first_shard + 1) % shards.len();
         shards.rotate_left(self.turns.first_shard);
+        let (pace, window) = (&cx.shared.pace, cx.shared.pace.window(&cx.config, self.turns.empty_rounds));
+        // What the last window left over is still due. While appends wait, nothing more can become due.
+        let is_all_due = pace.is_saturated.load(Relaxed) || cx.shared.is_full();
+        let (mut planned_bytes, mut is_saturated) = (0, false);
         for (shard, mut untiered) in shards {
             let lifetimes = {
                 let catalog = cx.catalog();
@@ -117,24 +120,29 @@ impl Uploader {
                 untiered.retain(|each| ends.get(&each.partition).is_some_and(|end| each.from < *end));
                 is_incomplete
             } else {
-                // While appends wait, nothing more can become due.
-                let waited_ms = if cx.shared.is_full() { u64::MAX } else { cx.shared.waited_ms(shard) };
+                let waited_ms = if is_all_due { u64::MAX } else { cx.shared.waited_ms(shard) };
                 retain_due(&mut untiered, &lifetimes, waited_ms, &cx.config)
             };
             round.incomplete.extend(is_incomplete.then_some(shard));
             let left =
                 (PLANS_PER_UPLOAD_SLOT * cx.config.uploads_max as usize).saturating_sub(round.objects.len());
-            if left > 0 && !untiered.is_empty() {
+            if left > 0 && !is_saturated && !untiered.is_empty() {
                 self.staged.stage_backlog(cx, &mut untiered).await;
                 round.partitions.extend(untiered.iter().map(|each| (each.partition, each.clone())));
                 for (object, turn) in
-                    plan(untiered, &lifetimes, self.turns.last[shard], cx.config.object_bytes_max, left)
+                    plan(untiered, &lifetimes, self.turns.last[shard], window.object_bytes, left)
                 {
+                    planned_bytes += object.iter().map(|part| part.bytes).sum::<u64>();
+                    is_saturated = planned_bytes > window.bytes && !round.objects.is_empty();
+                    if is_saturated {
+                        break;
+                    }
                     round.objects.push((ShardId(shard as u16), object));
                     round.turns.push((shard, turn));
                 }
             }
         }
+        pace.is_saturated.store(is_saturated, Relaxed);
         round
     }
 
@@ -161,8 +169,11 @@ impl Uploader {
             UploadPipeline::start(&cx, &names, objects, SegmentKind::Shared, Some(START_WITHIN));
         // Retry the first part of partitions that failed last time, but do not start their later parts.
         pipeline.blocked.clone_from(&self.turns.unread);
+        let (began, mut bytes, mut sent_at) = (Instant::now(), 0, Instant::now());
         while let Some(completed) = pipeline.next().await {
             let (uploaded, metadata) = (&completed.uploaded, self.metadata());
+            let new_bytes: u64 = uploaded.iter().map(|it| it.object.bytes).sum();
+            (bytes, sent_at) = (bytes + new_bytes, Instant::now());
             let ids = BTreeSet::from_iter(uploaded.iter().flat_map(|it| &it.runs).map(|run| run.partition));
             entries.describe(&cx).await;
             let changes = |catalog: &Catalog| {
@@ -179,7 +190,7 @@ impl Uploader {
                     .iter()
                     .filter(|it| !incomplete.contains(&it.0))
                     .for_each(|it| cx.shared.reset_age(it.0));
-                cx.shared.uploaded(uploaded.len(), uploaded.iter().map(|it| it.object.bytes).sum());
+                cx.shared.uploaded(uploaded.len(), new_bytes);
                 self.count_runs(uploaded.iter().map(|it| it.runs.len()).sum());
                 cx.ranges.publish(ids.into_iter().collect()).await;
             } else if !uploaded.is_empty() && cx.is_shared() {
@@ -193,9 +204,12 @@ impl Uploader {
         self.turns.unread.clone_from(pipeline.unread());
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.turns.last[*shard] = *last);
         if progressed {
+            cx.shared.pace.record(bytes, began.elapsed(), sent_at.elapsed());
             failure = failure.or(self.staged.upload(&cx).await.err());
         }
-        self.conclude(progressed, failure)
+        let was_empty = !progressed && failure.is_none() && cx.shared.pace.is_saturated.load(Relaxed);
+        self.turns.empty_rounds = if was_empty { self.turns.empty_rounds + 1 } else { 0 };
+        self.conclude(progressed || was_empty, failure)
     }
 
     fn count_runs(&mut self, runs: usize) {
