@@ -97,7 +97,7 @@ mod tests {
             (too_large, 10, false),
             (AppendError::EmptyBatch(partition), 87, false),
             (AppendError::KeyRequired(partition), 87, false),
-            (AppendError::OutOfSpace { shard }, 56, true),
+            (AppendError::OutOfSpace { shard, backlog: None }, 56, true),
             (AppendError::Halted { shard, reason }, 56, true),
             (AppendError::Closed, 56, true),
         ] {

@@ -295,7 +295,7 @@ impl History {
                 backlog_age_ms = status.backlog_age_ms,
                 last_failure = status.last_failure,
                 "uploads to the object store are falling behind; producers are throttled once the backlog \
-                 reaches 95% of a tier.backlog_* limit"
+                 reaches 95% of tier.backlog_bytes_max"
             );
         }
     }

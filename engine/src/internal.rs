@@ -32,9 +32,7 @@ pub use crate::mailbox::feed::FeedItem;
 pub use crate::mailbox::hold::{RetentionHold, RetentionHolds};
 pub use crate::mailbox::loss::{Cause, Losses, RefusedBy, Unread, mark_from_bits, mark_to_bits};
 pub use crate::mailbox::query::{CheckedSegment, DamagedSegment};
-pub use crate::mailbox::remote::{
-    RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim, StoredPartition, UploadBacklog,
-};
+pub use crate::mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, StoredPartition, UploadBacklog};
 pub use crate::mailbox::slot::{block_on, poll_for};
 pub use crate::mailbox::watermarks::retention_hold;
 pub use crate::maintain::expire::ExpiryScan;
@@ -58,7 +56,7 @@ pub mod inspect {
 pub mod manifest {
     pub use crate::manifest::{
         Change, EDIT_HEADER_BYTES, Edit, History, HistoryPoint, Manifest, Opening, SegmentKind, SegmentMeta,
-        decode_edit, encode_edit,
+        TieredPrefix, decode_edit, encode_edit,
     };
 }
 

@@ -45,10 +45,10 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// [`status`] says why uploads wait, and they start by themselves once the trouble ends. A store that is a
 /// directory is created only for a log that has never had one.
 ///
-/// Reads of records that have left the disk fail, and so
-/// does `trim`. [`Engine::close`] gives up after 10 s without an upload, and the records stay on disk.
+/// Reads of records that have left the disk fail, and a `trim` reaches the store later.
+/// [`Engine::close`] gives up after 10 s without an upload, and the records stay on disk.
 ///
-/// Appends go on until the backlog reaches `backlog_bytes_max` or `backlog_age_max_ms` of the [`TierConfig`],
+/// Appends go on until the backlog reaches `backlog_bytes_max` of the [`TierConfig`],
 /// which is checked at least every 2 s. Appends to the partitions that have a backlog then wait, and so do
 /// their flushes. An atomic append waits as a whole, and an appender fills its buffer. `try_submit` and
 /// `within` refuse. Other partitions go on, unless they follow an atomic append that waits.

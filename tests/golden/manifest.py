@@ -26,6 +26,9 @@ def change(fields):
         return show("change", change="history", count=first, openings=openings)
     if tag == 17:
         return show("change", change="tombstones_dropped", partition=first, end=fields.number("Q"))
+    if tag == 18:
+        prefix = dict(zip(["start", "end", "newest_ms"], fields.numbers("QQq")))
+        return show("change", change="tiered_prefix", partition=first, **prefix)
     names = ["wal_file_added", "wal_file_removed", "floor", "segment_added", "segment_removed",
              "partition_created", "partition_deleted", "trimmed", "configured", "next_partition", "next_file",
              "joint_resolved", "durable"]

@@ -16,8 +16,8 @@ from manifest import manifest, superblock
 def control(partition, body):
     fields = Fields(body)
     kind = fields.number("B")
-    check(1 <= kind <= 7, "control kind")
-    name = ["create", "delete", "trim", "configure", "joint", "replicate", "truncate"][kind - 1]
+    check(1 <= kind <= 8, "control kind")
+    name = ["create", "delete", "trim", "configure", "joint", "replicate", "truncate", "tiered_trim"][kind - 1]
     said = {}
     if name in ("create", "configure"):
         said = settings(fields)
@@ -25,6 +25,8 @@ def control(partition, body):
         said["name"] = fields.prefixed().decode("utf-8")
     elif name == "trim":
         said["log_start"] = fields.number("Q")
+    elif name == "tiered_trim":
+        said = dict(zip(["start", "end", "newest_ms"], fields.numbers("QQq")))
     elif name == "truncate":
         said["end"] = fields.number("Q")
     elif name == "joint":

@@ -3,7 +3,9 @@
 
 use thalweg::detail::{FileNumber, GroupNumber, ShardId};
 use thalweg::internal::WalSequence;
-use thalweg::internal::manifest::{Change, Edit, History, Opening, SegmentKind, SegmentMeta, encode_edit};
+use thalweg::internal::manifest::{
+    Change, Edit, History, Opening, SegmentKind, SegmentMeta, TieredPrefix, encode_edit,
+};
 use thalweg::internal::record::{
     BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, Record, Spread, encoded_len_max, write_record,
 };
@@ -401,6 +403,17 @@ pub fn manifest_of_statements() -> Vec<u8> {
     let empty = with_own_statement(nothing, true);
     let changes = vec![Change::NextPartition(PartitionId(2)), created(0, empty), created(1, overridden)];
     block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
+}
+
+/// A trim of a tiered partition, in the WAL and in the manifest.
+#[must_use]
+pub fn tiered_trim() -> [(&'static str, Vec<u8>); 2] {
+    let (partition, prefix) =
+        (PartitionId(3), TieredPrefix { start: Offset(40), end: Offset(500), newest_ms: MS });
+    let mut wal = Wal::new(1, 0x1111, 1, 0);
+    wal.group(&[Control::TieredTrim { partition, prefix }.encode()], 1);
+    let edit = Edit { revision: 1, snapshot: true, changes: vec![Change::TieredPrefix(partition, prefix)] };
+    [("wal_tiered", wal.bytes), ("manifest_prefix", block(&encode_edit(&edit, SHARD, DIRECTORY, 0).0))]
 }
 
 fn block(bytes: &[u8]) -> Vec<u8> {

@@ -29,6 +29,11 @@ pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> 
         if let Some((current, _)) = RENAMED.iter().find(|(_, former)| *former == name) {
             return Err(invalid(&format!("this setting is now named {current}")));
         }
+        if name.ends_with("backlog_age_max_ms") {
+            return Err(invalid(
+                "remove this former setting: only tier.backlog_bytes_max limits the upload backlog",
+            ));
+        }
         let mut tree = to_tree(&config)?;
         let field = name.split('.').try_fold(&mut tree, |tree, part| tree.get_mut(part));
         let field = field.filter(|field| !field.is_object() && name != "data_dir");

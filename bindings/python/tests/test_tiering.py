@@ -28,6 +28,7 @@ class Tiering(Case):
         events = self.open_tiered()
         self.assertEqual(events.log.store_status()["partitions"], 1)
         events.trim(2)
+        events.log.upload()
         start, end = (datetime.fromtimestamp(1_700_000_000 + n) for n in (3, 6))
         with thalweg.open(self.data, read_only=True) as view, thalweg.open_archive(self.store) as archive:
             for log in events.log, view, archive:

@@ -16,10 +16,13 @@ const RENAMED: [(&str, &str, &str); 11] = [
 ];
 
 /// The settings that no longer exist, and why.
-pub(super) const REMOVED: [(&str, &str); 1] = [(
-    "store.requests.bytes_per_second_min",
-    "a transfer now fails only when no byte has moved for `store.requests.timeout_ms`",
-)];
+pub(super) const REMOVED: [(&str, &str); 2] = [
+    (
+        "store.requests.bytes_per_second_min",
+        "a transfer now fails only when no byte has moved for `store.requests.timeout_ms`",
+    ),
+    ("tier.backlog_age_max_ms", "only `tier.backlog_bytes_max` limits the upload backlog"),
+];
 
 /// The current key of a setting, if `key` is a former one.
 pub(super) fn current(key: &str) -> Option<String> {

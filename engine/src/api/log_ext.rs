@@ -1,6 +1,7 @@
 //! The calls of a log that replication, tiered storage and the broker need.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +14,8 @@ use crate::api::feed::Feed;
 use crate::api::log::{Creating, Log};
 use crate::api::ticket::Ticket;
 use crate::config::PartitionConfig;
-use crate::ids::{FileNumber, PartitionId};
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
@@ -53,14 +55,19 @@ pub trait LogExt {
     /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
     fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>>;
 
+    /// The new starts of the partitions that were trimmed, but whose remote ranges do not show that yet.
+    fn pending_trims(&self) -> impl Future<Output = BTreeMap<PartitionId, Offset>> + Send;
+
+    /// Sets the `backlog` of [`AppendError::OutOfSpace`].
+    fn describe_backlog(&self, text: &Arc<str>);
+
     /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
     /// priority, and starts its repair if it is corrupt. None if there is no such segment, a passing fault
     /// prevents the check, or the shard has ended.
     fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>>;
 
     /// Declares that a partition without a [remote range](crate::internal::PartitionExt::set_remote_range)
-    /// has no records in tiered storage, and lets `remote` take its trims. Until then, whatever may need such
-    /// records fails.
+    /// has no records in tiered storage. Until then, whatever may need such records fails.
     fn set_remote_log(&self, remote: Arc<dyn RemoteLog>) -> impl Future<Output = ()> + Send;
 
     /// Makes appends to the `full` partitions wait, until a later call leaves those out or the engine closes.
@@ -146,6 +153,20 @@ impl LogExt for Log {
     fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         Ticket::query(&link.mailbox, QueryRequest::UploadBacklog)
+    }
+
+    async fn pending_trims(&self) -> BTreeMap<PartitionId, Offset> {
+        let mut all = BTreeMap::new();
+        for link in self.links() {
+            all.extend(Ticket::query(&link.mailbox, QueryRequest::PendingTrims).await.unwrap_or_default());
+        }
+        all
+    }
+
+    fn describe_backlog(&self, text: &Arc<str>) {
+        for link in self.links() {
+            _ = link.mailbox.send(Request::Query(QueryRequest::DescribeBacklog(text.clone())));
+        }
     }
 
     fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {

@@ -277,16 +277,17 @@ impl Partition {
     /// once that is durable, to the partition's id. An offset at or below the log start changes nothing, and
     /// [`info`](Self::info) tells where the log starts.
     ///
-    /// A `tiered` partition is trimmed in its object store first, so the ticket waits for that too.
+    /// A `tiered` partition needs no object store for it. Readers of the data directory see the trim at once,
+    /// and the next upload carries it to the store.
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::NoTieredStorage`] and
-    /// [`ControlError::RemoteTrim`] if the records cannot be removed from tiered storage.
+    /// [`ControlError::RemoteTrim`] for a `tiered` partition of a broker.
     pub fn trim(&self, log_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
         self.link.send_control(Control::Trim { partition: self.id, log_start }, TrimKind::Everywhere, None)
     }
 
-    /// As [`trim`](Self::trim), but it only frees the disk, and needs no object store. Readers go on getting
+    /// As [`trim`](Self::trim), but it only frees the disk. Readers go on getting
     /// the records from tiered storage. If some are not uploaded yet, **those and all before them are lost**.
     ///
     /// # Errors

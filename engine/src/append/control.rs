@@ -6,11 +6,11 @@ use crate::config::PartitionConfig;
 use crate::config::codec::format_version;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
-use crate::mailbox::remote::RemoteTrim;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::planted::{Planted, planted};
 use crate::state::State;
 use crate::wal::control::Control;
+use crate::wire::PREFIX_VERSION;
 
 pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
     if let Some(reply) = reply {
@@ -56,21 +56,16 @@ fn admit_settings(
     fit_to_format(config, pipeline.mailbox.format_version())
 }
 
-/// Whether a trim is valid, and tiered storage may have records that it removes. That includes records whose
-/// upload is in flight, which would otherwise come back.
-fn reaches_store(state: &State, id: PartitionId, log_start: Offset, trim: TrimKind) -> bool {
-    let Some(partition) = state.partitions.get(id).filter(|it| !it.deleting) else { return false };
+/// Whether a trim is valid, and removes records that tiered storage may have.
+pub(super) fn reaches_store(state: &State, id: PartitionId, log_start: Offset, trim: TrimKind) -> bool {
+    let Some(partition) = state.partitions.get_open(id) else { return false };
     let removes = match trim {
         TrimKind::Local => false,
-        TrimKind::Everywhere => true,
+        TrimKind::Everywhere => log_start > state.trimmed_to(id, partition),
         // A program may repeat the call with which it began the partition after its remote records.
         TrimKind::Begin => log_start > partition.log_start,
     };
-    let stored = state.remote_ranges.get(&id).map_or(Offset(0)..Offset(0), |kept| kept.range.clone());
-    removes
-        && (partition.config.tiered || !stored.is_empty())
-        && stored.start < log_start
-        && log_start <= partition.high_watermark()
+    removes && state.may_be_stored_before(id, partition, log_start) && log_start <= partition.high_watermark()
 }
 
 /// Refuses to move the end of a partition whose appender has given out offsets already.
@@ -81,17 +76,40 @@ fn spare_appender(state: &State, control: &Control, trim: TrimKind) -> Result<()
     if is_taken { Err(AppendError::HasAppender(*partition).into()) } else { Ok(()) }
 }
 
-/// Passes a trim to tiered storage, which sends it back as a local one.
-fn trim_store_first(
+/// The control that removes the records before `start` everywhere. Tiered storage carries it to the store
+/// later. A directory without a known store may be a node's, which must not trim a store that others share.
+fn trim_everywhere(
     pipeline: &Pipeline,
     state: &State,
     id: PartitionId,
-    log_start: Offset,
-    reply: Option<ControlReply>,
-) {
+    start: Offset,
+) -> Result<Control, ControlError> {
+    let partition = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
     match state.remote_ranges.get(&id).map(|kept| &kept.by).or(state.remote_log.as_ref()) {
-        Some(remote) => remote.trim(RemoteTrim::new(id, log_start, reply, pipeline.mailbox.clone())),
-        None => refuse(reply, ControlError::NoTieredStorage(id)),
+        None if pipeline.mailbox.gate.get().is_none() => Err(ControlError::NoTieredStorage(id)),
+        Some(remote) if !remote.follows_trims() => {
+            let reason =
+                "the store is shared; trim through the broker, the `ObjectLog` or `Tier::trim`".into();
+            Err(ControlError::RemoteTrim { partition: id, reason })
+        }
+        _ if pipeline.mailbox.format_version() < PREFIX_VERSION => {
+            Err(ControlError::Upgrade("a cluster's node keeps its format; trim through the broker".into()))
+        }
+        _ => {
+            Ok(Control::TieredTrim { partition: id, prefix: state.prefix_after(id, partition, start, start) })
+        }
+    }
+}
+
+/// The control that removes the records before `log_start` from the disk only.
+fn trim_disk(pipeline: &Pipeline, state: &State, id: PartitionId, log_start: Offset) -> Control {
+    // The times are unknown if a partition begins beyond its end.
+    let tiered = state.partitions.get(id).filter(|it| it.config.tiered && log_start <= it.flushed);
+    match tiered.filter(|_| pipeline.mailbox.format_version() >= PREFIX_VERSION) {
+        Some(it) => {
+            Control::TieredTrim { partition: id, prefix: state.prefix_after(id, it, Offset(0), log_start) }
+        }
+        None => Control::Trim { partition: id, log_start },
     }
 }
 
@@ -137,7 +155,10 @@ pub(super) fn take_control(
             known.deleting = true;
         }
         Control::Trim { partition, log_start } if reaches_store(state, *partition, *log_start, trim) => {
-            return trim_store_first(pipeline, state, *partition, *log_start, reply);
+            match trim_everywhere(pipeline, state, *partition, *log_start) {
+                Ok(everywhere) => *control = everywhere,
+                Err(error) => return refuse(reply, error),
+            }
         }
         Control::Trim { partition, log_start } => {
             let Some(start) = state.trimmed_start(*partition, *log_start) else {
@@ -165,6 +186,7 @@ pub(super) fn take_control(
             {
                 reply.answer(Ok(*partition));
             }
+            *control = trim_disk(pipeline, state, *partition, start);
         }
         Control::Configure { partition, config } => {
             match admit_settings(pipeline, state, *partition, config) {
@@ -173,7 +195,7 @@ pub(super) fn take_control(
             }
             state.partitions.start_configuring(*partition, *config);
         }
-        Control::Joint { .. } => {}
+        Control::TieredTrim { .. } | Control::Joint { .. } => {}
     }
     formed.controls.push((*control, reply));
 }

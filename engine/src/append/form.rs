@@ -7,7 +7,6 @@ use crate::append::control::take_control;
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
 use crate::append::replica::{admit_write, take_write};
-use crate::mailbox::append::AppendError;
 use crate::mailbox::refusal::ErrorReply;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::write::ReplicaError;
@@ -83,8 +82,7 @@ impl Pipeline {
 
     fn take_arrival(&mut self, state: &mut State, arrival: Arrival, formed: &mut Formed) -> Taken {
         if self.takes_headroom(state, &arrival) {
-            let error = AppendError::OutOfSpace { shard: state.shard };
-            return Taken::Answered { budget: arrival.reject(error, &self.mailbox) };
+            return Taken::Answered { budget: arrival.reject(state.no_space_error(), &self.mailbox) };
         }
         match arrival {
             Arrival::Control(request) => take_control(self, state, request, formed),

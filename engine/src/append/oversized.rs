@@ -63,7 +63,7 @@ impl Committer {
         }
         if self.in_flight.is_empty() {
             if !self.has_space(state, from, to) {
-                return Some(Capacity::Refused(AppendError::OutOfSpace { shard: state.shard }));
+                return Some(Capacity::Refused(state.no_space_error()));
             }
             state.wal.active.iter_mut().for_each(|active| active.is_resized = true);
             let (core, reply) = (self.core.clone(), self.extending.insert(Arc::new(Slot::new())).clone());
@@ -94,7 +94,10 @@ impl Committer {
         let shard = self.core.shard;
         match extended {
             Ok(len) => self.core.state_mut().wal.active.iter_mut().for_each(|active| active.len = len),
-            Err(error) if is_full(&error) => _ = self.reject_first(&AppendError::OutOfSpace { shard }),
+            Err(error) if is_full(&error) => {
+                let error = self.core.state().no_space_error();
+                self.reject_first(&error);
+            }
             Err(error) => {
                 let reason = format!("extending its file for a large batch failed: {error}").into();
                 self.reject_first(&AppendError::WalFull { shard, reason });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::append::committer::Committer;
+use crate::append::control::reaches_store;
 use crate::append::control::refuse;
 use crate::append::replica::admit_write;
 use crate::append::vote::unapproved;
@@ -24,7 +25,8 @@ use crate::segment::Attempts;
 use crate::state::State;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
-use crate::wire::REPLICA_VERSION;
+use crate::wal::control::Control;
+use crate::wire::{PREFIX_VERSION, REPLICA_VERSION};
 
 /// What the first queued request waits for.
 pub(super) enum Need {
@@ -61,7 +63,14 @@ pub(super) fn need(mailbox: &Mailbox, config: &Config, state: &State, version: u
     let request = match &state.arrivals.front()?.arrival {
         Arrival::Write(request) => request,
         Arrival::Control(request) => {
-            let needed = request.control.format_version();
+            let needed = match *request.control {
+                Control::Trim { partition, log_start }
+                    if reaches_store(state, partition, log_start, request.trim) =>
+                {
+                    PREFIX_VERSION
+                }
+                _ => request.control.format_version(),
+            };
             return (version < needed && needed <= config.format_version).then_some(Need::Upgrade);
         }
         _ => return unapproved(state).map(|_| Need::Votes),

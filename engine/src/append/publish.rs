@@ -12,7 +12,7 @@ use crate::append::pipeline::Pipeline;
 use crate::append::share::publish_shared;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
-use crate::manifest::Change;
+use crate::manifest::{Change, TieredPrefix};
 use crate::metrics::PublishedGroup;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_deferred;
@@ -171,18 +171,18 @@ impl Committer {
         let (control, reply) = &mut formed.controls[index];
         let reply = reply.take();
         let mut state = self.core.state_mut();
+        if let Control::TieredTrim { partition, prefix } = *control {
+            state.add_prefix(partition, prefix);
+            state.publish_first_offset(partition);
+        }
         let partition = match control {
             Control::Create { partition, config, name } => {
                 let next = PartitionId(partition.0 + u32::from(self.core.shards));
                 let name: Arc<str> = name.as_str().into();
+                let (partition, config, log_start) = (*partition, *config, Offset(0));
                 state.catalog.push(Change::NextPartition(next));
-                state.catalog.push(Change::PartitionCreated {
-                    partition: *partition,
-                    config: *config,
-                    log_start: Offset(0),
-                    name,
-                });
-                *partition
+                state.catalog.push(Change::PartitionCreated { partition, config, log_start, name });
+                partition
             }
             Control::Delete { partition } => {
                 let partition = *partition;
@@ -201,7 +201,8 @@ impl Committer {
                 self.core.maintain.notify(usize::MAX);
                 partition
             }
-            Control::Trim { partition, log_start } => {
+            Control::Trim { partition, log_start }
+            | Control::TieredTrim { partition, prefix: TieredPrefix { end: log_start, .. } } => {
                 if let Some(known) = state.partitions.get_mut(*partition)
                     && *log_start > known.log_start
                 {

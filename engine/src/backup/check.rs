@@ -62,6 +62,7 @@ impl<'a, B: Backend> ShardCheck<'a, B> {
         for control in scan.groups.iter().flat_map(|group| &group.controls) {
             let (partition, start) = match *control {
                 Control::Trim { partition, log_start } => (partition, log_start),
+                Control::TieredTrim { partition, prefix } => (partition, prefix.end),
                 Control::Delete { partition } => (partition, Offset(u64::MAX)),
                 _ => continue,
             };

@@ -82,7 +82,9 @@ impl<'a> Snapshot<'a> {
             return Err(BackupError::Cancelled);
         }
         for (mailbox, pins) in self.mailboxes.iter().zip(&self.pins) {
-            let released = pins.is_released().then_some(AppendError::OutOfSpace { shard: mailbox.shard() });
+            let released = pins
+                .is_released()
+                .then_some(AppendError::OutOfSpace { shard: mailbox.shard(), backlog: None });
             // Once the log is closed, another process may open it, and that process ignores the pins.
             mailbox.refusal().or(released).map_or(Ok(()), Err)?;
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId, ShardId};
-use crate::manifest::{Change, Manifest};
+use crate::manifest::{Change, Manifest, TieredPrefix};
 use crate::wal::control::Control;
 
 /// The highest atomic append id in `controls`, or 0 if there is none.
@@ -57,11 +57,15 @@ pub(super) fn plan_catalog(
         changes.push(Change::PartitionCreated { partition, config, log_start, name });
     }
     for control in controls {
+        if let Control::TieredTrim { partition, prefix } = control {
+            changes.push(Change::TieredPrefix(*partition, *prefix));
+        }
         match control {
             Control::Delete { partition } if starts.remove(partition).is_some() => {
                 changes.push(Change::PartitionDeleted(*partition));
             }
-            Control::Trim { partition, log_start } => {
+            Control::Trim { partition, log_start }
+            | Control::TieredTrim { partition, prefix: TieredPrefix { end: log_start, .. } } => {
                 let (partition, log_start) = (*partition, *log_start);
                 // The manifest may already have a later log start offset than this control.
                 if let Some(start) = starts.get_mut(&partition).filter(|start| **start < log_start) {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::config::PartitionConfig;
-use crate::manifest::{Change, SegmentKind};
+use crate::manifest::{Change, SegmentKind, TieredPrefix};
 use crate::wal::control::Control;
 
 /// Settings of a partition.
@@ -56,6 +56,7 @@ pub enum DumpedControl {
     Create { partition: u32, settings: DumpedSettings, name: String },
     Delete { partition: u32 },
     Trim { partition: u32, log_start: u64 },
+    TieredTrim { partition: u32, start: u64, end: u64, newest_ms: i64 },
     Configure { partition: u32, settings: DumpedSettings },
     Joint { transaction: u64, shards: Vec<u16> },
 }
@@ -69,6 +70,9 @@ impl From<&Control> for DumpedControl {
             Control::Delete { partition } => DumpedControl::Delete { partition: partition.0 },
             Control::Trim { partition, log_start } => {
                 DumpedControl::Trim { partition: partition.0, log_start: log_start.0 }
+            }
+            &Control::TieredTrim { partition, prefix: TieredPrefix { start, end, newest_ms } } => {
+                DumpedControl::TieredTrim { partition: partition.0, start: start.0, end: end.0, newest_ms }
             }
             Control::Configure { partition, config } => {
                 DumpedControl::Configure { partition: partition.0, settings: config.into() }
@@ -140,6 +144,12 @@ pub enum DumpedChange {
         partition: u32,
         end: u64,
     },
+    TieredPrefix {
+        partition: u32,
+        start: u64,
+        end: u64,
+        newest_ms: i64,
+    },
     History {
         /// Each opening's id and first group.
         openings: Vec<(u64, u64)>,
@@ -183,6 +193,9 @@ impl DumpedChange {
             Change::Durable(group) => DumpedChange::Durable { group: group.0 },
             Change::TombstonesDropped { partition, end } => {
                 DumpedChange::TombstonesDropped { partition: partition.0, end: end.0 }
+            }
+            &Change::TieredPrefix(partition, TieredPrefix { start, end, newest_ms }) => {
+                DumpedChange::TieredPrefix { partition: partition.0, start: start.0, end: end.0, newest_ms }
             }
             Change::History(history) => DumpedChange::History {
                 openings: history.openings().iter().map(|it| (it.id, it.first_group.0)).collect(),

@@ -84,6 +84,9 @@ impl Ledger {
                     Some(AnyControl::Catalog(Control::Trim { partition, log_start })) => {
                         self.reaches(partition, log_start)
                     }
+                    Some(AnyControl::Catalog(Control::TieredTrim { partition, prefix })) => {
+                        self.reaches(partition, prefix.end)
+                    }
                     Some(AnyControl::Replica(ReplicaControl::Truncate { partition, end })) => {
                         self.ends.insert(partition, End { offset: end, seen: self.missing, own: 0 });
                     }

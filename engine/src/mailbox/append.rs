@@ -104,10 +104,15 @@ pub enum AppendError {
     #[error("partition {0} is compacted: every record needs a key")]
     KeyRequired(PartitionId),
     /// The disk is full, and nothing was written. Reads continue, and appends resume when space is freed.
-    #[error("shard {shard}: no space left for the log; free some or extend the file system")]
+    #[error(
+        "shard {shard}: no space left for the log; free some or extend the file system{}",
+        backlog.as_ref().map(|it| format!(". The log has a store, and {it}")).unwrap_or_default()
+    )]
     OutOfSpace {
         /// The shard.
         shard: ShardId,
+        /// If the log has an object store: which one, how much waits for upload, and why.
+        backlog: Option<Arc<str>>,
     },
     /// The WAL is full, and the shard can neither move its records to segments nor add a file to it. Nothing
     /// was written. Reads continue, and appends resume once the cause is fixed.

@@ -1,5 +1,6 @@
 //! Requests that inspect a shard without writing to its log, and their responses.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -45,6 +46,9 @@ pub(crate) enum QueryRequest {
     /// Sets a partition's derived state, if one is given. The response is its current derived state.
     Derived(PartitionId, Option<Arc<dyn DerivedState>>, Arc<Slot<Option<Arc<dyn DerivedState>>>>),
     UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
+    /// The response is each partition's new start.
+    PendingTrims(Arc<Slot<Option<BTreeMap<PartitionId, Offset>>>>),
+    DescribeBacklog(Arc<str>),
     /// Verifies the first segment whose file number is at least the given one.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
     /// The response is `None` for a partition that is not a replica.
@@ -82,6 +86,7 @@ impl QueryRequest {
             self,
             QueryRequest::RemoteRange(..)
                 | QueryRequest::RemoteLog(..)
+                | QueryRequest::DescribeBacklog(_)
                 | QueryRequest::Archive(..)
                 | QueryRequest::Listing(..)
                 | QueryRequest::Trigger(..)
@@ -116,7 +121,8 @@ impl QueryRequest {
             QueryRequest::Prepare(reply) => reply.respond(Err(error.into())),
             QueryRequest::Erase(_, slot) => slot.fill(Some(Err(error.into()))),
             QueryRequest::Upgrade(slot) => slot.fill(None),
-            QueryRequest::Share(_) => {}
+            QueryRequest::PendingTrims(slot) => slot.fill(None),
+            QueryRequest::Share(_) | QueryRequest::DescribeBacklog(_) => {}
         }
     }
 }

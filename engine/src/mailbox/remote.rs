@@ -10,12 +10,10 @@ use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
 use crate::record::{BatchView, TimeRange};
 use crate::segment::IndexEntry;
-use crate::wal::control::Control;
 
 /// Serves the records that partitions no longer have on disk.
 pub trait RemoteLog: Send + Sync + 'static {
@@ -32,10 +30,15 @@ pub trait RemoteLog: Send + Sync + 'static {
         false
     }
 
-    /// Starts to remove records for [`Partition::trim`](crate::Partition::trim). As [`fetch`](Self::fetch),
-    /// it must not block. By default the trim is refused.
-    fn trim(&self, trim: RemoteTrim) {
-        trim.fail("this remote log cannot remove records");
+    /// Whether it carries the log's [pending trims](crate::internal::LogExt::pending_trims) to the store.
+    /// Otherwise [`Partition::trim`](crate::Partition::trim) is refused.
+    fn follows_trims(&self) -> bool {
+        false
+    }
+
+    /// An upper bound on the timestamps that it has of a partition. It is called with `stored_bytes`.
+    fn newest_ms(&self, _partition: PartitionId) -> i64 {
+        i64::MAX
     }
 
     /// The bytes that it has of a partition. This is called by whoever sets the partition's remote range.
@@ -88,6 +91,12 @@ impl RemoteFetch {
     #[must_use]
     pub fn from(&self) -> RemoteFrom {
         self.from
+    }
+
+    /// The first offset that the reader may get. The store may not know of the last trim yet.
+    #[must_use]
+    pub fn start(&self) -> Offset {
+        self.start
     }
 
     /// The times of the records that the reader wants. The response may leave out all others.
@@ -254,7 +263,8 @@ impl RemoteFetch {
 
     /// Responds to a probe with the offsets and bytes that the store has, if it has the partition.
     pub fn describe(self, stored: Option<(Range<Offset>, u64)>) {
-        let log_start = stored.as_ref().map_or(self.local_start, |it| it.0.start.min(self.local_start));
+        let log_start =
+            stored.as_ref().map_or(self.local_start, |it| it.0.start.clamp(self.start, self.local_start));
         let stored = stored.map(|(range, bytes)| (range.end, bytes));
         self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
     }
@@ -287,67 +297,11 @@ impl Drop for RemoteFetch {
     }
 }
 
-/// A trim that tiered storage must carry out before the disk does. Dropping it refuses the trim.
-pub struct RemoteTrim {
-    partition: PartitionId,
-    log_start: Offset,
-    reply: Option<ControlReply>,
-    mailbox: Arc<Mailbox>,
-}
-
-impl RemoteTrim {
-    pub(crate) fn new(
-        partition: PartitionId,
-        log_start: Offset,
-        reply: Option<ControlReply>,
-        mailbox: Arc<Mailbox>,
-    ) -> RemoteTrim {
-        RemoteTrim { partition, log_start, reply, mailbox }
-    }
-
-    /// The partition.
-    #[must_use]
-    pub fn partition(&self) -> PartitionId {
-        self.partition
-    }
-
-    /// The records before this offset are to be removed.
-    #[must_use]
-    pub fn log_start(&self) -> Offset {
-        self.log_start
-    }
-
-    /// Lets the shard trim the disk, once the removal is durable and the shard has the new remote range.
-    pub fn finish(mut self) {
-        let control = Control::Trim { partition: self.partition, log_start: self.log_start };
-        let request =
-            ControlRequest { control: control.into(), trim: TrimKind::Local, reply: self.reply.take() };
-        if let Err((request, error)) = self.mailbox.send(Request::Control(request)) {
-            request.refuse(error);
-        }
-    }
-
-    /// Fails the trim, and tells the caller why.
-    pub fn fail(mut self, reason: impl ToString) {
-        if let Some(reply) = self.reply.take() {
-            let (partition, reason) = (self.partition, reason.to_string());
-            reply.answer(Err(ControlError::RemoteTrim { partition, reason }));
-        }
-    }
-}
-
-impl Drop for RemoteTrim {
-    fn drop(&mut self) {
-        if let Some(reply) = self.reply.take() {
-            reply.answer(Err(ControlError::NoTieredStorage(self.partition)));
-        }
-    }
-}
-
 /// A partition's offsets in tiered storage, and the log that serves them.
 pub(crate) struct RemoteRange {
     pub range: Range<Offset>,
     pub bytes: u64,
+    pub newest_ms: i64,
     pub by: Arc<dyn RemoteLog>,
 }
 
@@ -357,19 +311,21 @@ impl RemoteRange {
     pub(crate) fn first(&self, log_start: Offset) -> Offset {
         if self.range.end < log_start { log_start } else { self.range.start.min(log_start) }
     }
+}
 
-    /// Turns `request` into a remote fetch if it begins before the disk does. Otherwise returns it.
+impl RemoteFetch {
+    /// Turns `request` into a remote fetch if it begins before the disk does. Otherwise returns it. `start`
+    /// is the partition's first offset.
     #[allow(clippy::result_large_err, reason = "the request moves either way")]
-    pub(crate) fn take(
-        &self,
+    pub(crate) fn new(
         request: FetchRequest,
+        start: Offset,
         mailbox: &Arc<Mailbox>,
         on_disk: &Found,
         rate_min: Option<u64>,
         viewed: Option<Arc<str>>,
     ) -> Result<RemoteFetch, FetchRequest> {
         let Found { log_start, end, is_end_hidden, compacted, .. } = *on_disk;
-        let start = self.first(log_start);
         match request
             .in_tiered_range(start, log_start)
             .or(request.remote.is_probe.then_some(RemoteFrom::Offset(start)))

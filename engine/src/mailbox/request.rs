@@ -224,13 +224,14 @@ pub enum ControlError {
         /// Where the log ends.
         end: Offset,
     },
-    /// A trim of a `tiered` partition while tiered storage does not run. Nothing was removed from the disk.
+    /// A trim of a `tiered` partition in a directory that has recorded no store, such as a broker's, while
+    /// tiered storage does not run. Nothing was removed from the disk.
     #[error(
         "partition {0} is tiered, and its records cannot be removed from the store, because tiered storage \
          is not running; open the log with its store, or trim through the broker"
     )]
     NoTieredStorage(PartitionId),
-    /// Tiered storage has not confirmed a trim, so nothing was removed from the disk. It may be repeated.
+    /// A trim of a partition whose store other logs share. Nothing was removed from the disk.
     #[error("partition {partition}: cannot remove the records from tiered storage: {reason}")]
     #[non_exhaustive]
     RemoteTrim {

@@ -166,6 +166,7 @@ fn record_disk_full(core: &Core, what: &str) {
         tracing::warn!(
             shard = core.shard.0,
             what,
+            backlog = core.state().backlog.as_deref(),
             "no space left; free some, or appends will fail once the WAL is full"
         );
     }

@@ -11,7 +11,6 @@
 
 use std::io;
 
-use crate::mailbox::append::AppendError;
 use crate::planted::{Planted, planted};
 use crate::state::failures::Job;
 use crate::state::{Core, State};
@@ -136,6 +135,6 @@ pub(super) fn check_space(core: &Core) {
     if error.is_none() {
         core.mailbox.progress.set_exhausted(false);
     }
-    let nearly_full = lacks_headroom.then_some(AppendError::OutOfSpace { shard: core.shard });
+    let nearly_full = lacks_headroom.then(|| state.no_space_error());
     core.mailbox.progress.set_shortage(error.or(nearly_full));
 }

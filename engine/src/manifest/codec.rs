@@ -20,10 +20,12 @@ use crate::config::codec::{format_version, push_settings, read_name, read_settin
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::manifest::history::History;
+use crate::manifest::prefix::TieredPrefix;
 use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
 use crate::wire::{
-    Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION, REPLICA_VERSION, check_crc, push_prefixed,
+    Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION, PREFIX_VERSION, REPLICA_VERSION, check_crc,
+    push_prefixed,
 };
 
 /// Bytes before the changes.
@@ -31,6 +33,7 @@ pub const EDIT_HEADER_BYTES: usize = 52;
 const EDIT_MAGIC: [u8; 8] = *b"TLWMAN\x00\x01";
 const HISTORY_TAG: u8 = 16;
 const TOMBSTONES_TAG: u8 = 17;
+const PREFIX_TAG: u8 = 18;
 
 /// An edit's header fields: which manifest it belongs to, and which edit it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +103,10 @@ fn push_change(out: &mut Vec<u8>, change: &Change) {
             tagged(out, TOMBSTONES_TAG, u64::from(partition.0));
             out.extend_from_slice(&end.0.to_le_bytes());
         }
+        Change::TieredPrefix(partition, prefix) => {
+            tagged(out, PREFIX_TAG, u64::from(partition.0));
+            prefix.push(out);
+        }
         Change::Replica(change) => change.push(out),
     }
 }
@@ -158,6 +165,7 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
             partition: read_partition(fields)?,
             end: Offset(fields.u64("end of the tombstones")?),
         },
+        PREFIX_TAG => Change::TieredPrefix(read_partition(fields)?, TieredPrefix::read(fields)?),
         tag if ReplicaChange::has_tag(tag) => {
             Change::Replica(ReplicaChange::read(tag, read_partition(fields)?, fields)?)
         }
@@ -170,6 +178,7 @@ fn version_of(changes: &[Change]) -> u8 {
     let version = |change: &Change| match change {
         Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => format_version(config),
         Change::History(_) | Change::TombstonesDropped { .. } => HISTORY_VERSION,
+        Change::TieredPrefix(..) => PREFIX_VERSION,
         Change::Replica(_) => REPLICA_VERSION,
         _ => EDIT_MAGIC[7],
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::history::History;
+use crate::manifest::prefix::TieredPrefix;
 use crate::manifest::replicas::ReplicaChange;
 
 /// How a segment was created.
@@ -99,6 +100,8 @@ pub enum Change {
         /// The offset after the last of them.
         end: Offset,
     },
+    /// A tiered partition was trimmed. It needs format version 4, and is ignored for a deleted partition.
+    TieredPrefix(PartitionId, TieredPrefix),
     /// Changes a replica. It needs format version 2, and comes after an edit's other changes.
     Replica(ReplicaChange),
 }

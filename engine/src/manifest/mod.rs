@@ -10,6 +10,7 @@ mod file;
 mod history;
 mod load;
 mod predicate;
+mod prefix;
 mod refresh;
 mod replicas;
 mod snapshot;
@@ -23,6 +24,7 @@ pub(crate) use file::{
 };
 pub use history::{History, HistoryPoint, Opening};
 pub(crate) use load::{Loaded, StoredManifest, load_live, load_stored};
+pub use prefix::TieredPrefix;
 pub(crate) use refresh::refresh;
 pub(crate) use replicas::ReplicaChange;
 pub use state::Manifest;

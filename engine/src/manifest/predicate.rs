@@ -75,7 +75,10 @@ pub(super) fn check(state: &Manifest, change: &Change) -> Result<(), Conflict> {
             require(*next >= state.next_file, Conflict::Backwards("the next file number"))
         }
         Change::Durable(group) => require(*group >= state.durable, Conflict::Backwards("the durable mark")),
-        Change::History(_) | Change::TombstonesDropped { .. } | Change::Replica(_) => Ok(()),
+        Change::History(_)
+        | Change::TombstonesDropped { .. }
+        | Change::TieredPrefix(..)
+        | Change::Replica(_) => Ok(()),
         Change::JointResolved(last) => {
             require(*last >= state.joint_resolved, Conflict::Backwards("the last atomic append"))
         }

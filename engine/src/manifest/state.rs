@@ -9,6 +9,7 @@ use crate::manifest::edit::{Change, Edit, SegmentMeta};
 use crate::manifest::epochs::EpochTable;
 use crate::manifest::history::History;
 use crate::manifest::predicate::{self, Conflict};
+use crate::manifest::prefix::TieredPrefix;
 
 /// A partition's manifest entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,8 @@ pub struct Manifest {
     pub history: History,
     /// The partitions that are replicas, with their epochs.
     pub epochs: BTreeMap<PartitionId, EpochTable>,
+    /// The tiered partitions that were trimmed, on disk or everywhere.
+    pub prefixes: BTreeMap<PartitionId, TieredPrefix>,
     /// Where truncations have ended the runs of replicas.
     pub clips: BTreeMap<(FileNumber, PartitionId), Offset>,
 }
@@ -87,6 +90,7 @@ impl Manifest {
             undo.push(next.change(change));
         }
         next.apply_to_replicas(&edit.changes);
+        next.apply_to_prefixes(&edit.changes);
         next.revision = edit.revision;
         *self = next;
         Ok(())
@@ -147,8 +151,20 @@ impl Manifest {
             Change::JointResolved(last) => Undo::Atomic(std::mem::replace(&mut self.joint_resolved, *last)),
             Change::Durable(group) => Undo::Durable(std::mem::replace(&mut self.durable, *group)),
             Change::History(new) => Undo::History(std::mem::replace(&mut self.history, new.clone())),
-            // It cannot be refused, and is applied once the whole edit is accepted.
-            Change::Replica(_) => Undo::Nothing,
+            // They cannot be refused, and are applied once the whole edit is accepted.
+            Change::Replica(_) | Change::TieredPrefix(..) => Undo::Nothing,
+        }
+    }
+
+    fn apply_to_prefixes(&mut self, changes: &[Change]) {
+        for change in changes {
+            match *change {
+                Change::TieredPrefix(id, new) if self.partitions.contains_key(&id) => {
+                    self.prefixes.entry(id).and_modify(|it| *it = it.merged(new)).or_insert(new);
+                }
+                Change::PartitionDeleted(id) => _ = self.prefixes.remove(&id),
+                _ => {}
+            }
         }
     }
 
@@ -199,7 +215,8 @@ impl Manifest {
             dropped.map(|(id, meta)| Change::TombstonesDropped { partition: *id, end: meta.tombstones_end });
         let changes =
             numbers.into_iter().chain(history).chain(files).chain(segments).chain(partitions).chain(dropped);
-        let changes = changes.chain(self.replica_changes()).collect();
+        let prefixes = self.prefixes.iter().map(|(id, prefix)| Change::TieredPrefix(*id, *prefix));
+        let changes = changes.chain(prefixes).chain(self.replica_changes()).collect();
         Edit { revision: self.revision, snapshot: true, changes }
     }
 }

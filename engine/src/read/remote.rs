@@ -2,16 +2,24 @@
 
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
-use crate::mailbox::remote::RemoteRange;
+use crate::mailbox::remote::{RemoteFetch, RemoteRange};
 use crate::read::fetch::response;
 use crate::state::{Core, State};
 
+/// Whether a fetch needs no record before the disk's first one.
+fn starts_on_disk(state: &State, request: &FetchRequest) -> bool {
+    let id = request.partition;
+    state.partitions.get(id).is_some_and(|it| match request.from {
+        ReadFrom::Offset(from) => from >= it.log_start,
+        ReadFrom::Timestamp(from_ms) => from_ms > state.prefix(id).newest_ms_before(it.log_start),
+        ReadFrom::Earliest | ReadFrom::Latest => false,
+    })
+}
+
 /// False if [`fetch_remote`] would certainly return the fetch unserved.
 pub(super) fn may_be_remote(state: &State, request: &FetchRequest) -> bool {
-    let starts_on_disk =
-        |from| state.partitions.get(request.partition).is_some_and(|it| from >= it.log_start);
     (state.remote_ranges.contains_key(&request.partition) || archived(state, request).is_some())
-        && !matches!(request.from, ReadFrom::Offset(from) if starts_on_disk(from))
+        && !starts_on_disk(state, request)
 }
 
 /// What the archive of a read-only log may have for a fetch. Only the archive knows where it starts.
@@ -22,6 +30,7 @@ fn archived(state: &State, request: &FetchRequest) -> Option<RemoteRange> {
     (is_probed || missing_tier(state, request).is_some()).then(|| RemoteRange {
         range: Offset(0)..partition.log_start,
         bytes: 0,
+        newest_ms: i64::MAX,
         by: archive.clone(),
     })
 }
@@ -33,7 +42,7 @@ pub(super) fn missing_tier(state: &State, request: &FetchRequest) -> Option<Fetc
     let is_reader = !request.past_watermark && !request.for_history;
     let (id, local_start) = (request.partition, partition.log_start);
     let may_need_tier = request.in_tiered_range(Offset(0), local_start).is_some();
-    (is_reader && may_need_tier && state.is_start_unknown(id, partition))
+    (is_reader && may_need_tier && state.is_start_unknown(id, partition) && !starts_on_disk(state, request))
         .then_some(FetchError::NotOnDisk { partition: id, local_start })
 }
 
@@ -53,8 +62,12 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
     let (Some(kept), Some(partition)) = (kept, state.partitions.get(request.partition)) else {
         return Some(request);
     };
-    let first = kept.first(partition.log_start);
+    if !request.remote.is_probe && starts_on_disk(&state, &request) {
+        return Some(request);
+    }
+    let first = kept.first(partition.log_start).max(state.trimmed_to(request.partition, partition));
     if let ReadFrom::Offset(wanted) = request.from
+        && !request.remote.is_probe
         && wanted < first
     {
         let error = FetchError::BelowLogStart { partition: request.partition, wanted, log_start: first };
@@ -63,7 +76,7 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
     }
     let on_disk = response(&state, partition, &request);
     let viewed = (core.is_read_only || archived.is_some()).then(|| partition.name.clone());
-    match kept.take(request, &core.mailbox, &on_disk, core.scheduler.read_rate_min(), viewed) {
+    match RemoteFetch::new(request, first, &core.mailbox, &on_disk, core.scheduler.read_rate_min(), viewed) {
         Ok(fetch) => {
             let by = kept.by.clone();
             drop(state);

@@ -131,11 +131,6 @@ impl AgeRule {
 }
 
 impl BatchHeader {
-    /// A time by which the batch had arrived, unless an earlier release has stored it without its arrival.
-    pub(crate) fn arrived_by_ms(&self) -> i64 {
-        if self.base_timestamp_ms < 0 { i64::MAX } else { self.base_timestamp_ms.saturating_add(LATE_MS) }
-    }
-
     /// When the batch arrived, if that was recorded.
     pub(crate) fn arrival_ms(&self) -> Option<i64> {
         Some(self.base_timestamp_ms).filter(|it| match self.kind {

@@ -325,7 +325,9 @@ impl LiveShard {
                 Control::Create { partition, name, .. } if state.partitions.get(*partition).is_some() => {
                     _ = self.names.insert(name.as_str().into(), *partition)
                 }
-                Control::Trim { partition, .. } => changed.push(*partition),
+                Control::Trim { partition, .. } | Control::TieredTrim { partition, .. } => {
+                    changed.push(*partition)
+                }
                 Control::Delete { partition } | Control::Configure { partition, .. } => {
                     changed.push(*partition);
                     has_changed_catalog = true;
@@ -381,6 +383,7 @@ fn controlled_partition(control: &Control) -> Option<PartitionId> {
         Control::Create { partition, .. }
         | Control::Delete { partition }
         | Control::Trim { partition, .. }
+        | Control::TieredTrim { partition, .. }
         | Control::Configure { partition, .. } => Some(partition),
         Control::Joint { .. } => None,
     }
@@ -411,7 +414,9 @@ fn take_removals_of_new_records(groups: &mut [FoundGroup]) -> Vec<(Control, i64)
     let (mut appended, mut taken) = (FxHashSet::default(), Vec::new());
     for group in groups {
         let removals = group.controls.extract_if(.., |control| match control {
-            Control::Trim { partition, .. } | Control::Delete { partition } => appended.contains(&*partition),
+            Control::Trim { partition, .. }
+            | Control::TieredTrim { partition, .. }
+            | Control::Delete { partition } => appended.contains(&*partition),
             _ => false,
         });
         taken.extend(removals.map(|control| (control, group.header.written_ms)));

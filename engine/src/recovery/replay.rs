@@ -9,7 +9,7 @@ use thalweg_io::{BLOCK, Region};
 use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
-use crate::manifest::{Change, Loaded, Manifest, ReplicaChange, StoredManifest, manifest_name};
+use crate::manifest::{Change, Loaded, Manifest, ReplicaChange, StoredManifest, TieredPrefix, manifest_name};
 use crate::planted::{Planted, planted};
 use crate::recovery::indexes::FoundRuns;
 use crate::recovery::recover::{RecoverError, ShardPlace};
@@ -197,6 +197,24 @@ impl Found<'_> {
     }
 }
 
+fn empty_ring(place: &ShardPlace, manifest: &Manifest) -> WalRing {
+    WalRing {
+        shard: place.shard,
+        directory: place.superblock.directory,
+        file_bytes: place.superblock.wal_file_bytes,
+        active: None,
+        full: VecDeque::new(),
+        spares: VecDeque::new(),
+        filling: None,
+        large_bytes: u64::MAX,
+        retiring: Vec::new(),
+        next_sequence: WalSequence(last_before(manifest.floor).0 + 1),
+        next_group: manifest.floor_group,
+        previous: 0,
+        durable: GroupNumber(manifest.floor_group.0.saturating_sub(1)),
+    }
+}
+
 /// The state of a shard without partitions and files.
 pub(crate) fn empty_state(
     place: &ShardPlace,
@@ -204,25 +222,10 @@ pub(crate) fn empty_state(
     sizes: &Sizes,
     region: Arc<Region>,
 ) -> State {
-    let superblock = &place.superblock;
     State {
         shard: place.shard,
         partitions: Partitions::default(),
-        wal: WalRing {
-            shard: place.shard,
-            directory: superblock.directory,
-            file_bytes: superblock.wal_file_bytes,
-            active: None,
-            full: VecDeque::new(),
-            spares: VecDeque::new(),
-            filling: None,
-            large_bytes: u64::MAX,
-            retiring: Vec::new(),
-            next_sequence: WalSequence(last_before(manifest.floor).0 + 1),
-            next_group: manifest.floor_group,
-            previous: 0,
-            durable: GroupNumber(manifest.floor_group.0.saturating_sub(1)),
-        },
+        wal: empty_ring(place, manifest),
         cache: TailCache::new(region),
         preparation: Preparation::default(),
         arrivals: VecDeque::new(),
@@ -239,12 +242,14 @@ pub(crate) fn empty_state(
         indexes: Indexes::default(),
         scattered: Scattered::default(),
         remote_ranges: FxHashMap::default(),
+        prefixes: manifest.prefixes.iter().map(|(id, prefix)| (*id, *prefix)).collect(),
+        backlog: None,
         remote_log: None,
         archive: None,
         compaction: FxHashMap::default(),
         triggers: FxHashMap::default(),
         clock: Default::default(),
-        created_ms: superblock.created_ms,
+        created_ms: place.superblock.created_ms,
         derived: DerivedStates::default(),
         catalog: Vec::new(),
         replica_changes: Vec::new(),
@@ -414,6 +419,9 @@ fn replay_replica_control(state: &mut State, control: ReplicaControl) {
 }
 
 pub(super) fn replay_control(state: &mut State, control: &Control, shards: u16, written_ms: i64) {
+    if let Control::TieredTrim { partition, prefix } = *control {
+        state.add_prefix(partition, prefix);
+    }
     match control {
         Control::Create { partition, config, name } => {
             if *partition < state.next_partition {
@@ -437,7 +445,8 @@ pub(super) fn replay_control(state: &mut State, control: &Control, shards: u16, 
                 state.catalog.push(Change::PartitionDeleted(*partition));
             }
         }
-        Control::Trim { partition, log_start } => {
+        Control::Trim { partition, log_start }
+        | Control::TieredTrim { partition, prefix: TieredPrefix { end: log_start, .. } } => {
             let Some(known) = state.partitions.get_mut(*partition) else { return };
             if *log_start > known.log_start {
                 let before = std::mem::replace(&mut known.log_start, *log_start);

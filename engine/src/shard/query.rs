@@ -70,6 +70,8 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             slot.fill(state.derived.get(id).cloned());
         }
         QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
+        QueryRequest::PendingTrims(slot) => slot.fill(Some(core.state().pending_trims())),
+        QueryRequest::DescribeBacklog(text) => core.state_mut().backlog = Some(text),
         QueryRequest::Pin(pins, slot) => pin_files(core, committer, pins, ReplyGuard(slot)),
         QueryRequest::Image(pins, slot) => send_image(core, pins, ReplyGuard(slot)),
         QueryRequest::Check(from, slot) => scrub_next(core, from, slot),

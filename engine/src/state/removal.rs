@@ -75,6 +75,7 @@ impl State {
     /// Removes a partition and releases its runs. False if there is none.
     pub(crate) fn remove_partition(&mut self, id: PartitionId) -> bool {
         let Some(gone) = self.partitions.remove(id) else { return false };
+        self.prefixes.remove(&id);
         let within_ms = gone.config.segment_age_max_ms;
         gone.runs.iter().for_each(|run| self.release_run(id, *run, gone.log_start, within_ms));
         true

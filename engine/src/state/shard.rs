@@ -17,7 +17,7 @@ use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{Arrival, Queued};
-use crate::manifest::{Change, ReplicaChange};
+use crate::manifest::{Change, ReplicaChange, TieredPrefix};
 use crate::record::{AgeRule, BatchView};
 use crate::state::appenders::Appenders;
 use crate::state::backup::BackupState;
@@ -72,6 +72,10 @@ pub(crate) struct State {
     pub scattered: Scattered,
     /// The offsets that are in tiered storage, by partition.
     pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
+    /// The tiered partitions that were trimmed, on disk or everywhere.
+    pub prefixes: FxHashMap<PartitionId, TieredPrefix>,
+    /// Describes the upload backlog, for the error and the warning about a full disk.
+    pub backlog: Option<Arc<str>>,
     /// The tiered storage that has started. It has no records of a partition without a remote range.
     pub remote_log: Option<Arc<dyn RemoteLog>>,
     /// In a read-only log, reads the store for the tiered partitions that have no remote range.
@@ -137,10 +141,14 @@ impl State {
         self.arrivals.push_back(Queued { arrival, since: now });
     }
 
+    pub(crate) fn no_space_error(&self) -> AppendError {
+        AppendError::OutOfSpace { shard: self.shard, backlog: self.backlog.clone() }
+    }
+
     /// Why appends that need more WAL space currently fail, if they do.
     pub(crate) fn capacity_error(&self) -> Option<AppendError> {
         if self.out_of_space {
-            return Some(AppendError::OutOfSpace { shard: self.shard });
+            return Some(self.no_space_error());
         }
         // Sealing frees a file without creating one, provided that the WAL continues in a later file.
         let sealable = self.wal.full.len() + usize::from(self.wal.active.is_some()) > 1;

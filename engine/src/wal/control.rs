@@ -10,6 +10,7 @@
 //! | 3          | trim      | new log start offset: 8 B                                     |
 //! | 4          | configure | settings                                                      |
 //! | 5          | joint     | transaction: 8 B, shards: count:uvarint (shard:uvarint)*      |
+//! | 8          | tiered trim | start: 8 B, new log start offset: 8 B, newest timestamp: 8 B |
 //!
 //! A *joint* change starts a commit group that holds one shard's part of a cross-shard atomic append.
 
@@ -17,8 +18,9 @@ use crate::config::PartitionConfig;
 use crate::config::codec::{SETTINGS_BYTES_MAX, format_version};
 pub use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, ShardId};
+use crate::manifest::TieredPrefix;
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use crate::wire::{Fields, Malformed, push_prefixed, push_uvarint};
+use crate::wire::{Fields, Malformed, PREFIX_VERSION, push_prefixed, push_uvarint};
 
 /// One change to the partition table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +45,13 @@ pub enum Control {
         partition: PartitionId,
         /// The first offset that is kept.
         log_start: Offset,
+    },
+    /// A tiered partition is trimmed, on disk or everywhere. It needs format version 4.
+    TieredTrim {
+        /// The partition.
+        partition: PartitionId,
+        /// What precedes the disk from now on. Its end is the first offset that the disk keeps.
+        prefix: TieredPrefix,
     },
     /// A partition's settings change.
     Configure {
@@ -93,6 +102,7 @@ impl Control {
             Control::Create { partition, .. }
             | Control::Delete { partition }
             | Control::Trim { partition, .. }
+            | Control::TieredTrim { partition, .. }
             | Control::Configure { partition, .. } => *partition,
             Control::Joint { .. } => PartitionId(0),
         }
@@ -110,6 +120,10 @@ impl Control {
             Control::Trim { log_start, .. } => {
                 out.push(3);
                 out.extend_from_slice(&log_start.0.to_le_bytes());
+            }
+            Control::TieredTrim { prefix, .. } => {
+                out.push(8);
+                prefix.push(&mut out);
             }
             Control::Configure { config, .. } => {
                 out.push(4);
@@ -133,7 +147,9 @@ impl Control {
             // The shard adds the partition's other settings to those of a request.
             Control::Configure { .. } => SETTINGS_BYTES_MAX,
             Control::Joint { shards, .. } => (shards.len() + 1) * VARINT_BYTES_MAX,
-            Control::Delete { .. } | Control::Trim { .. } => 0,
+            // The shard may store a requested trim as a tiered one.
+            Control::Trim { .. } | Control::TieredTrim { .. } => 2 * size_of::<u64>(),
+            Control::Delete { .. } => 0,
         };
         BATCH_HEADER_BYTES + FIXED_BYTES_MAX + variable
     }
@@ -142,6 +158,7 @@ impl Control {
     pub(crate) fn format_version(&self) -> u8 {
         match self {
             Control::Create { config, .. } | Control::Configure { config, .. } => format_version(config),
+            Control::TieredTrim { .. } => PREFIX_VERSION,
             _ => 1,
         }
     }
@@ -182,6 +199,7 @@ impl Control {
                 });
                 Control::Joint { transaction, shards: shards.collect::<Result<_, _>>()? }
             }
+            8 => Control::TieredTrim { partition, prefix: TieredPrefix::read(&mut fields)? },
             kind => return Err(Malformed::Impossible { field: "control kind", value: u64::from(kind) }),
         };
         if fields.remaining() > 0 {
@@ -223,6 +241,8 @@ mod tests {
         check(Control::Delete { partition: PartitionId(2) });
         check(Control::Trim { partition: PartitionId(3), log_start: Offset(u64::MAX) });
         check(Control::Configure { partition: PartitionId(4), config: PartitionConfig::default() });
+        let prefix = TieredPrefix { start: Offset(1), end: Offset(2), newest_ms: i64::MIN };
+        check(Control::TieredTrim { partition: PartitionId(3), prefix });
         check(Control::Joint { transaction: 8, shards: vec![ShardId(0), ShardId(3)] });
     }
 

@@ -1,6 +1,7 @@
 //! Reads a log's uploaded records from its store alone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thalweg::internal::StoredLog;
 use thalweg::{Engine, Partition, PartitionInfo};
@@ -12,6 +13,11 @@ use crate::store::{self, ObjectStore};
 use crate::threads::{Threads, block_on};
 use crate::tier::TierError;
 use crate::tier::read_only::{Client, MANIFEST_AGE_MAX, ReadOnlyTier, is_latest};
+
+/// The longest pause between two polls of an idle store, which then takes 8,640 listings a day.
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pause is this fraction of the time for which the store has not changed.
+const IDLE_TIME_PER_PAUSE: u32 = 10;
 
 /// Why an [`Archive`] cannot be opened or refreshed.
 #[derive(Debug, thiserror::Error)]
@@ -45,8 +51,8 @@ pub enum ArchiveError {
 ///
 /// Its partitions are ordinary [`Partition`]s that refuse appends and changes. Each ends with the last upload
 /// that the archive knows of. [`refresh`](Self::refresh) finds later ones, and so does a reader that waits at
-/// the end, which has the store polled every second. An atomic append may be uploaded in parts. The ids of
-/// the partitions are not those of the data directory.
+/// the end. For it, the archive polls the store every second, and up to every 10 s once the store is idle. An
+/// atomic append may be uploaded in parts. The ids of the partitions are not those of the data directory.
 ///
 /// A broker's store can be read too: its partitions hold Kafka's batches as opaque records.
 ///
@@ -157,16 +163,87 @@ pub(super) fn open_store(url: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
 
 /// Polls the store while a reader waits. Readers wait out an outage, and fail after any other error.
 async fn follow_uploads(tier: ReadOnlyTier, log: StoredLog) {
+    let (mut version, mut changed_at, mut polled_at) = (0, Instant::now(), Instant::now());
     loop {
         sleep(MANIFEST_AGE_MAX).await;
-        if !log.has_waiting().await {
+        let now = Instant::now();
+        if std::mem::replace(&mut version, tier.catalog().number) != version {
+            changed_at = now;
+        }
+        let pause = ((now - changed_at) / IDLE_TIME_PER_PAUSE).min(POLL_PAUSE_MAX);
+        if now - polled_at < pause || !log.has_waiting().await {
             continue;
         }
-        let now = Instant::now();
+        polled_at = now;
         match tier.reload(now, now).await {
             Err(TierError::Store(error)) if error.is_retryable() => {}
             Err(error) => _ = log.fail_waiting(error.to_string()).await,
             Ok(()) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::any::Any;
+
+    use futures_util::FutureExt;
+    use thalweg::{Config, Offset, PartitionConfig, ReadFrom};
+    use tokio::runtime::Handle;
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::store::{Hook, Hooked, Memory, Request, StoreError, StoreFuture};
+    use crate::tier::{Tier, TierConfig};
+
+    /// Reports the time of each request.
+    struct Timed(mpsc::UnboundedSender<Instant>);
+
+    impl Hook for Timed {
+        async fn handle<T: Any + Send>(
+            &self,
+            _: Request<'_>,
+            send: StoreFuture<'_, T>,
+        ) -> Result<T, StoreError> {
+            _ = self.0.send(Instant::now());
+            send.await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_backs_off_while_the_store_is_idle_and_is_prompt_after_an_upload() {
+        let (store, writer) =
+            (Arc::new(Memory::default()), Engine::open_in_memory(Config::small("w")).unwrap());
+        let copy = Arc::new(Memory::default());
+        let uploads = Tier::start(&writer, store.clone(), copy, TierConfig::default(), false).unwrap();
+        let p = writer.create("p", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+        let upload = || {
+            p.append("record").wait().unwrap();
+            block_on(uploads.flush()).unwrap();
+        };
+        upload();
+        let ((log, _engine), (sender, mut requests)) =
+            (StoredLog::start().unwrap(), mpsc::unbounded_channel());
+        let timed = Hooked::new(store, Timed(sender));
+        let tier = ReadOnlyTier::on(Handle::current(), timed, Client::Stored(log.clone())).unwrap();
+        let began = Instant::now();
+        tier.reload(began, began).await.unwrap();
+        let stored = log.partition(tier.catalog().of_name("p").unwrap().meta.id, "p");
+        let mut reader = stored.read(ReadFrom::Offset(Offset(1)));
+        assert!(reader.next_batch().now_or_never().is_none());
+        tokio::spawn(follow_uploads(tier, log));
+
+        let mut count = 0;
+        while requests.recv().await.unwrap() < began + Duration::from_hours(24) {
+            count += 1;
+        }
+        assert!((8000..10_000).contains(&count), "{count} requests in a day");
+
+        upload();
+        assert_eq!(reader.next_batch().await.unwrap().unwrap().end_offset(), Offset(2));
+        assert!(reader.next_batch().now_or_never().is_none());
+        while requests.try_recv().is_ok() {}
+        let (first, second) = (requests.recv().await.unwrap(), requests.recv().await.unwrap());
+        assert_eq!(second - first, MANIFEST_AGE_MAX);
     }
 }

@@ -3,11 +3,11 @@
 //! | file | job |
 //! |---|---|
 //! | `view` | Lets views and read-only engines read through to the store. |
-//! | `stored_ranges` | Tells a view which partitions have records in the store. |
+//! | `copied` | Tells a view what the directory's copy of the manifest knows of the store. |
 //! | `bucket` | Reads the store without the data directory. |
 
 mod bucket;
-mod stored_ranges;
+mod copied;
 pub(crate) mod view;
 
 pub use bucket::{Archive, ArchiveError};

@@ -10,7 +10,7 @@ use thalweg::{AttachError, LogView, Offset, PartitionId};
 use thalweg_io::mutex::lock;
 
 use super::bucket::open_store;
-use super::stored_ranges::StoredRanges;
+use super::copied::CopiedManifest;
 use crate::opening::absolute_url;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
@@ -24,9 +24,10 @@ use crate::tier::read_only::{Client, ReadOnlyTier};
 /// A process has one view of each log. While you keep this one, every [`SharedReader`](thalweg::SharedReader)
 /// and [`NamedReader`](thalweg::NamedReader) of the log therefore reads the store too.
 ///
-/// The view starts no thread and sends no request until a read or a description needs the store. It writes
-/// nothing there. It sees a trim in the store within a second, and at once after a
-/// [`refresh`](LogView::refresh). If the store fails or is another log's, the read fails with
+/// The view starts no thread and sends no request until a read needs the store, so descriptions and the
+/// records on disk are available during an outage. It writes nothing to the store. It sees the store's
+/// retention within a second, and at once after a [`refresh`](LogView::refresh). If the store fails or is
+/// another log's, the read fails with
 /// [`FetchError::History`](thalweg::FetchError::History).
 ///
 /// ```
@@ -97,7 +98,7 @@ impl Source {
     pub(crate) fn opener(self) -> OpenArchive {
         Arc::new(move |data_dir, identity| {
             let (source, data_dir) = (self.clone(), data_dir.to_owned());
-            let stored = Mutex::new(StoredRanges::new(data_dir.join(MANIFEST_COPY), identity));
+            let stored = Mutex::new(CopiedManifest::new(data_dir.join(MANIFEST_COPY), identity));
             Arc::new(LazyTier { source, data_dir, identity, started: Mutex::default(), stored })
         })
     }
@@ -109,7 +110,7 @@ struct LazyTier {
     data_dir: PathBuf,
     identity: u128,
     started: Mutex<Option<Started>>,
-    stored: Mutex<StoredRanges>,
+    stored: Mutex<CopiedManifest>,
 }
 
 struct Started {
@@ -120,6 +121,12 @@ struct Started {
 }
 
 impl LazyTier {
+    /// Whether the directory's copy of the manifest describes the store that this tier reads.
+    fn reads_own_store(&self) -> bool {
+        let recorded = store_url(&self.data_dir).ok().flatten();
+        recorded.is_some_and(|own| !matches!(&self.source, Source::Url(url) if *url != own))
+    }
+
     /// None if the log has no known store.
     fn tier(&self) -> Result<Option<ReadOnlyTier>, Box<dyn std::error::Error>> {
         let mut started = lock(&self.started);
@@ -151,6 +158,10 @@ impl LazyTier {
 
 impl RemoteLog for LazyTier {
     fn fetch(&self, fetch: RemoteFetch) {
+        let uses_copy = !fetch.is_probe() || self.reads_own_store();
+        let Some(fetch) = (if uses_copy { lock(&self.stored).answer(fetch) } else { Some(fetch) }) else {
+            return;
+        };
         match self.tier() {
             Ok(Some(tier)) => tier.fetch(fetch),
             // Dropping the fetch tells the reader that the records are not on disk.
@@ -160,6 +171,7 @@ impl RemoteLog for LazyTier {
     }
 
     fn expire(&self) {
+        lock(&self.stored).expire();
         lock(&self.started).iter().for_each(|started| started.tier.expire());
     }
 

@@ -65,6 +65,12 @@ impl StoreError {
         matches!(self.failure, Failure::Throttled | Failure::Unreachable | Failure::Damaged | Failure::Other)
     }
 
+    /// Whether the store is a directory, and its disk or its quota is full.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.store.starts_with("file:")
+            && ["(os error 28)", "(os error 122)"].iter().any(|it| self.reason.contains(it))
+    }
+
     /// Whether the object is missing, truncated or corrupt. The corruption may have happened in transit.
     #[must_use]
     pub fn is_loss(&self) -> bool {

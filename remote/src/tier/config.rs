@@ -46,8 +46,6 @@ pub struct TierConfig {
     pub read_bytes_per_core_s: u64,
     /// The most bytes that may wait for upload. Backpressure on producers starts at 95%.
     pub backlog_bytes_max: u64,
-    /// The same limit, by the age of the waiting records.
-    pub backlog_age_max_ms: u64,
     /// The grace period before an unreferenced object is deleted, so that its readers can finish.
     pub gc_grace_ms: u64,
     /// How often retention, merging, compaction and garbage collection look for work in the store.
@@ -66,7 +64,6 @@ impl Default for TierConfig {
             cache_bytes: AUTO,
             read_bytes_per_core_s: 128 << 20,
             backlog_bytes_max: 64 << 30,
-            backlog_age_max_ms: 86_400_000,
             gc_grace_ms: 600_000,
             check_interval_ms: 60_000,
             merge_fan_in: 16,
@@ -113,7 +110,6 @@ impl TierConfig {
                 "must be 1 MiB or more",
             ),
             ("backlog_bytes_max", self.backlog_bytes_max, 1..=u64::MAX, "must be 1 or more"),
-            ("backlog_age_max_ms", self.backlog_age_max_ms, 1..=u64::MAX, "must be 1 or more"),
             ("check_interval_ms", self.check_interval_ms, 1..=u64::MAX, "must be 1 or more"),
             ("merge_fan_in", u64::from(self.merge_fan_in), 2..=1024, "must be between 2 and 1024"),
         ];

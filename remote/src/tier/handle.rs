@@ -120,11 +120,11 @@ impl Tier {
     /// The current counters and backlog.
     #[must_use]
     pub fn status(&self) -> TierStatus {
-        self.shared.status(self.store.url(), &self.catalog, &self.config)
+        self.shared.status(&self.catalog, &self.config)
     }
 
-    /// Permanently drops the records below `to` from the store only. [`Partition::trim`] drops them from the
-    /// store and the disk.
+    /// Permanently drops the records below `to` from the store only, and waits for that. [`Partition::trim`]
+    /// drops them from the disk at once, and from the store with the next upload.
     ///
     /// # Errors
     /// [`TierError`]: the records were not dropped.

@@ -4,7 +4,7 @@
 //!
 //! 1. when the disk starts after the copy's end, because records have been uploaded and have left the disk;
 //! 2. when an object is missing, because a rewrite or a trim has replaced it;
-//! 3. when the copy is a second old, or its view has been refreshed, so that trims are seen.
+//! 3. when the copy is a second old, or its view has been refreshed, so that retention is seen.
 //!
 //! Concurrent fetches share a reload, which costs one listing and the new versions.
 
@@ -87,12 +87,16 @@ impl RemoteLog for ReadOnlyTier {
 impl ReadOnlyTier {
     /// Starts its threads, which end with the second result. It sends no request yet.
     pub(crate) fn start(store: Arc<dyn ObjectStore>, client: Client) -> std::io::Result<(Self, Threads)> {
-        let requests = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
-        let store: Arc<dyn ObjectStore> =
-            Arc::new(RetryingStore::new(store, requests).map_err(std::io::Error::other)?);
         let (runtime, threads) = Threads::start(
             Builder::new_multi_thread().worker_threads(THREADS).thread_name("thalweg-archive"),
         )?;
+        Ok((ReadOnlyTier::on(runtime, store, client)?, threads))
+    }
+
+    pub(crate) fn on(runtime: Handle, store: Arc<dyn ObjectStore>, client: Client) -> std::io::Result<Self> {
+        let requests = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
+        let store: Arc<dyn ObjectStore> =
+            Arc::new(RetryingStore::new(store, requests).map_err(std::io::Error::other)?);
         let catalog = match client {
             Client::Directory { .. } => SharedCatalog::default(),
             Client::Stored(_) => SharedCatalog::numbered(),
@@ -100,7 +104,7 @@ impl ReadOnlyTier {
         let cache_bytes = TierConfig::default().resolved().cache_bytes;
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), cache_bytes / 2));
         // The limit applies only beside commits, which this process does not see.
-        let new = || Reader::new(store.clone(), index, cache_bytes, ReadLimit::new(u64::MAX), None);
+        let new = || Reader::new(store.clone(), index, cache_bytes, ReadLimit::new(u64::MAX));
         let inner = Inner {
             reader: crate::threads::in_context(&runtime, new)?,
             runtime,
@@ -111,7 +115,7 @@ impl ReadOnlyTier {
             expired_at: Mutex::new(Instant::now()),
             missing: Mutex::default(),
         };
-        Ok((ReadOnlyTier(Arc::new(inner)), threads))
+        Ok(ReadOnlyTier(Arc::new(inner)))
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -230,7 +234,7 @@ impl ReadOnlyTier {
         };
         let (fetch, reason) = if fetch.name() != Some(name) {
             (fetch, format!("has the partition {name:?} under this id, so it holds another copy of the log"))
-        } else if end < local_start {
+        } else if end < local_start && fetch.start() < local_start {
             let gap = format!("ends at offset {end}, but the disk starts at {local_start}");
             (fetch, format!("{gap}: the store may be an older copy"))
         } else if checks_end && end > log_end {

@@ -38,7 +38,7 @@ pub struct TierStatus {
     pub backlog_bytes: u64,
     /// How long the oldest of them has waited, ms.
     pub backlog_age_ms: u64,
-    /// The backlog as a fraction of its size or age limit, whichever is larger. A log that was
+    /// The backlog as a fraction of `backlog_bytes_max`. A log that was
     /// [opened](crate::open) with its store makes appends wait from 1. With a [`Tier`](super::Tier) of your
     /// own, slow down your writers: records that are not uploaded are never deleted.
     pub pressure: f64,
@@ -94,6 +94,8 @@ struct Counters {
     warnings: LogThrottle,
     /// Whether a failure was logged, and no upload has succeeded since.
     has_warned: bool,
+    /// The description of the backlog that the shards have.
+    described: Option<Arc<str>>,
 }
 
 impl Counters {
@@ -162,12 +164,10 @@ impl Written {
 }
 
 impl Shared {
-    pub(crate) fn with_claim(self, claim: Option<Arc<Claim>>) -> Shared {
-        Shared { claim, ..self }
-    }
-
-    pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
-        Shared { roles, ..Shared::default() }
+    pub(crate) fn new(store: &str, roles: Option<Arc<dyn Roles>>, claim: Option<Arc<Claim>>) -> Shared {
+        let status = TierStatus { store: store.to_owned(), ..TierStatus::default() };
+        let counters = Mutex::new(Counters { status, ..Counters::default() });
+        Shared { counters, roles, claim, ..Shared::default() }
     }
 
     /// Whether this log uploads the partition of that name.
@@ -383,18 +383,29 @@ impl Shared {
 
     /// The backlog as a fraction of its limit. Backpressure starts at 0.95.
     pub(crate) fn pressure(&self, config: &TierConfig) -> f64 {
-        let counted = lock(&self.counters);
-        let part = |have: u64, most: u64| have as f64 / most as f64;
-        part(counted.status.backlog_bytes, config.backlog_bytes_max)
-            .max(part(counted.backlog_age_ms(), config.backlog_age_max_ms))
+        lock(&self.counters).status.backlog_bytes as f64 / config.backlog_bytes_max as f64
     }
 
-    pub(crate) fn status(&self, store: &str, catalog: &SharedCatalog, config: &TierConfig) -> TierStatus {
+    /// Says where records wait and why, for the error about a full disk. None if that has not changed.
+    pub(crate) fn describe_backlog(&self) -> Option<Arc<str>> {
+        let mut counted = lock(&self.counters);
+        let TierStatus { store, backlog_bytes, last_failure, .. } = &counted.status;
+        let waited_s = counted.backlog_age_ms() / 1000;
+        let text: Arc<str> = Arc::from(match (backlog_bytes, last_failure) {
+            (0, _) => format!("records stay on disk until they are uploaded to {store}"),
+            (bytes, Some(failure)) => format!("{bytes} B of records wait for upload to {store}: {failure}"),
+            (bytes, None) => format!(
+                "{bytes} B of records wait for upload to {store}: no upload has completed for {waited_s} s"
+            ),
+        });
+        (counted.described.replace(text.clone()).as_ref() != Some(&text)).then_some(text)
+    }
+
+    pub(crate) fn status(&self, catalog: &SharedCatalog, config: &TierConfig) -> TierStatus {
         let pressure = self.pressure(config);
         let catalog = catalog.read();
         let counted = lock(&self.counters);
         TierStatus {
-            store: store.to_owned(),
             partitions: catalog.partitions.len() as u64,
             objects: catalog.object_count(),
             object_bytes: catalog.object_bytes(),
@@ -412,7 +423,7 @@ mod tests {
 
     #[test]
     fn only_the_settings_of_deleted_partitions_are_forgotten() {
-        let (shared, [kept, deleted, new]) = (Shared::new(None), [0, 1, 2].map(PartitionId));
+        let (shared, [kept, deleted, new]) = (Shared::default(), [0, 1, 2].map(PartitionId));
         let configure = |id| {
             shared.retain(id, Retention::default());
             shared.set_compaction(id, Some(KeyCompaction::default()));
@@ -429,7 +440,7 @@ mod tests {
 
     #[test]
     fn an_erasure_stops_compacting_a_partition_whose_compaction_is_turned_off() {
-        let (shared, id) = (Shared::new(None), PartitionId(0));
+        let (shared, id) = (Shared::default(), PartitionId(0));
         lock(&shared.forced_compactions).insert(id, KeyCompaction::default());
         for compact in [true, false] {
             shared.follow_compaction(id, &PartitionConfig { compact, ..PartitionConfig::default() });

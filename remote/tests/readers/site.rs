@@ -174,6 +174,9 @@ impl Site {
 
     pub(super) fn trim(&self, start: u64) {
         self.p.trim(Offset(start)).wait().unwrap();
+        if matches!(self.kind, Kind::Archive) {
+            thalweg_remote::upload(&self.engine).unwrap();
+        }
         self.refresh();
     }
 

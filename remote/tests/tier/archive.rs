@@ -110,11 +110,16 @@ fn expect_all(p: &Partition, start: u64, end: u64) {
 
 #[track_caller]
 fn expect_refusal(view: &LogView, words: &str) {
+    expect_reads_to_fail(view, words);
+    assert!(view.describe("p").is_err() && view.partitions().is_err());
+}
+
+#[track_caller]
+fn expect_reads_to_fail(view: &LogView, words: &str) {
     for from in [ReadFrom::Earliest, at(0), time_of(0)] {
         let error = view.partition("p").unwrap().read(from).next().unwrap().unwrap_err();
         assert!(error.to_string().contains(words), "{from:?}: {error}");
     }
-    assert!(view.describe("p").is_err() && view.partitions().is_err());
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -131,6 +136,7 @@ fn every_kind_of_read_covers_the_store_and_sees_its_trims() {
     let archive = Archive::with_store(Hooked::new(world.store.clone(), Watched::default())).unwrap();
     for start in [0, 45] {
         world.partition("p").trim(Offset(start)).wait().unwrap();
+        wait(world.tier().run_maintenance()).unwrap();
         let info = view.describe("p").unwrap();
         assert_eq!((info.log_start.0, info.local_start.0, info.store_end), (start, 195, Some(Offset(300))));
         assert_eq!((info.store_bytes, &info), (world.info("p").store_bytes, &view.partitions().unwrap()[0]));
@@ -146,6 +152,7 @@ fn every_kind_of_read_covers_the_store_and_sees_its_trims() {
         }
     }
     world.partition("p").trim(Offset(335)).wait().unwrap();
+    wait(world.tier().run_maintenance()).unwrap();
     view.refresh().unwrap();
     expect(view.partition("p").unwrap().read(ReadFrom::Earliest), 335..350);
     expect(archive.partition("p").unwrap().read(ReadFrom::Earliest), 0..0);
@@ -365,7 +372,7 @@ fn a_store_that_lacks_a_partition_fails_its_readers() {
     let engine = embedded(dir.path(), "new");
     offloaded(&engine, "p");
     view.refresh().unwrap();
-    expect_refusal(&view, "has moved to another store");
+    expect_reads_to_fail(&view, "has moved to another store");
     expect_refusal(
         &thalweg_remote::open_view_with(&data, old.to_str().unwrap()).unwrap(),
         "is an older copy",

@@ -18,6 +18,7 @@ mod listings;
 mod manifest;
 mod misplaced;
 mod mistakes;
+mod offline;
 mod outage;
 mod ownership;
 pub(crate) mod owning;

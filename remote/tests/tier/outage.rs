@@ -58,22 +58,6 @@ fn a_log_outlives_its_store_and_then_catches_up() {
 }
 
 #[test]
-fn records_that_wait_for_long_press_too() {
-    let store = Away::at("away:");
-    let mut world = World::on(store.clone());
-    world.close();
-    world.config.backlog_age_max_ms = 200;
-    world.open();
-    world.create("a", 1 << 30);
-    store.go(true);
-    world.fill("a", 0, 10);
-    world.until("it is too long", |world| world.tier().pressure() > 1.0);
-    store.go(false);
-    world.until("it is over", |world| world.tier().pressure() < 0.5);
-    world.check_store(&*store);
-}
-
-#[test]
 fn what_waits_is_known_while_an_upload_gets_no_answer() {
     let faulty = Faulty::new(0);
     let world = World::on(faulty.clone());

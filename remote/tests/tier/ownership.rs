@@ -113,7 +113,7 @@ fn a_copy_or_a_backup_reads_and_changes_nothing_in_the_store() {
         assert_not_owner(&engine);
         let p = engine.partition("p").unwrap();
         assert_eq!(offsets(&p), Vec::from_iter(0..20), "{name}");
-        drop(p.trim(Offset(20)).wait());
+        p.trim(Offset(20)).wait().unwrap();
         engine.close().unwrap();
 
         let mut engine = Engine::open(Config::small(at(name)).with_shards(2)).unwrap();

@@ -93,6 +93,7 @@ fn a_range_of_times_equals_a_filter_for_the_owner_a_view_and_an_archive() {
         assert!(seed == 2 || world.tier().manifest_status().index_pages > 0);
         let p = world.partition("p");
         p.trim(Offset(33)).wait().unwrap();
+        world.flush();
         p.trim_local(Offset(END - 495)).wait().unwrap();
         let all = as_times(p.read(ReadFrom::Earliest).to_end().records());
         let (view, _) = view_of(&world.folder(), &world.store);

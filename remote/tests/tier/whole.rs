@@ -5,10 +5,8 @@ use thalweg::{
     ReadFrom, SharedReader,
 };
 use thalweg_remote::internal::tier::read_catalog;
-use thalweg_remote::store::{Failure, Operation};
 
 use super::world::{World, asked, new_folder, wait};
-use crate::faulty::{Fate, Faulty};
 
 /// The partition "a", with the offsets up to 100 only in the store, and those up to 200 on disk.
 fn half_on_disk(world: &World) -> Partition {
@@ -27,12 +25,15 @@ fn is_missing(error: &FetchError) -> bool {
     matches!(error, FetchError::NotOnDisk { local_start: Offset(100), .. })
 }
 
-/// A record's timestamp is its offset plus 1000. The store may have any timestamp up to the time at which the
-/// disk's first record arrived.
+/// A record's timestamp is its offset plus 1000. The directory knows the newest one that has left it.
 const NEED_STORE: [ReadFrom; 4] =
-    [ReadFrom::Earliest, ReadFrom::Offset(Offset(99)), ReadFrom::Timestamp(1050), ReadFrom::Timestamp(1101)];
-const ON_DISK: [(ReadFrom, usize); 3] =
-    [(ReadFrom::Offset(Offset(100)), 100), (ReadFrom::Timestamp(LATER_MS), 0), (ReadFrom::Latest, 0)];
+    [ReadFrom::Earliest, ReadFrom::Offset(Offset(99)), ReadFrom::Timestamp(1050), ReadFrom::Timestamp(1099)];
+const ON_DISK: [(ReadFrom, usize); 4] = [
+    (ReadFrom::Timestamp(1100), 100),
+    (ReadFrom::Offset(Offset(100)), 100),
+    (ReadFrom::Timestamp(LATER_MS), 0),
+    (ReadFrom::Latest, 0),
+];
 /// In the year 2096.
 const LATER_MS: i64 = 4_000_000_000_000;
 
@@ -120,6 +121,7 @@ fn a_trim_reaches_the_store_and_survives_a_restart() {
     // Among the records that only the store has, that both have, and that only the disk has.
     for start in [55, 150, 250] {
         world.partition("a").trim(Offset(start)).wait().unwrap();
+        wait(world.tier().run_maintenance()).unwrap();
         for _ in 0..2 {
             let a = world.partition("a");
             assert_eq!(world.tier().remote_range(a.id()).unwrap().start, Offset(start));
@@ -136,24 +138,39 @@ fn a_trim_reaches_the_store_and_survives_a_restart() {
 }
 
 #[test]
-fn a_trim_that_cannot_reach_the_store_removes_nothing() {
-    let store = Faulty::new(0);
-    let mut world = World::on(store.clone());
-    let a = half_on_disk(&world);
-    store.plan(&[(Operation::Create, "catalog/", Fate::Refused(Failure::Refused))]);
-    let failed = a.trim(Offset(150)).wait();
-    assert!(matches!(failed, Err(ControlError::RemoteTrim { .. })), "{failed:?}");
-    world.leave();
-    assert_eq!(a.trim(Offset(150)).wait(), Err(ControlError::NoTieredStorage(a.id())));
+fn a_directory_without_a_recorded_store_trims_only_while_its_tier_runs() {
+    let mut world = World::new();
+    half_on_disk(&world);
     world.close();
     world.open_log();
     let a = world.partition("a");
-    assert_eq!(a.trim(Offset(50)).wait(), Err(ControlError::NoTieredStorage(a.id())));
+    assert_eq!(a.trim(Offset(55)).wait(), Err(ControlError::NoTieredStorage(a.id())));
     world.start(false).unwrap();
     a.begin_at(Offset(100)).wait().unwrap();
-    world.check("a", 0, 200);
-    a.trim(Offset(150)).wait().unwrap();
-    assert_eq!(count(&a, ReadFrom::Earliest), Ok(50));
+    a.trim(Offset(55)).wait().unwrap();
+    world.check("a", 55, 200);
+    world.until("the store is trimmed", |it| it.tier().remote_range(a.id()).unwrap().start == Offset(55));
+}
+
+#[test]
+fn a_search_without_the_store_does_not_miss_a_record_that_was_dated_ahead() {
+    let world = World::new();
+    let a = world.create("a", 1 << 30);
+    let append = |ms| a.append(thalweg::Record::new("").at_ms(ms)).wait().unwrap().end_offset();
+    let evict = |end| {
+        world.flush();
+        a.trim_local(end).wait().unwrap();
+    };
+    evict(append(LATER_MS));
+    evict(append(1000));
+    append(LATER_MS + 1);
+    let view = LogView::open(world.folder()).unwrap();
+    let search = |ms| count(&view.partition("a").unwrap(), ReadFrom::Timestamp(ms));
+    assert!(matches!(search(LATER_MS), Err(FetchError::NotOnDisk { .. })));
+    assert_eq!(search(LATER_MS + 1), Ok(1));
+    a.trim(Offset(2)).wait().unwrap();
+    view.refresh().unwrap();
+    assert_eq!(search(0), Ok(1));
 }
 
 #[test]

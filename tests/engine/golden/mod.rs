@@ -32,6 +32,7 @@ fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
     let first = specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes));
     let first = first.chain([("segment_v4.bin".to_owned(), specimen::segment_with_spreads())]);
     let third = specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes));
+    let first = first.chain(specimen::tiered_trim().map(|(name, bytes)| (format!("{name}_v4.bin"), bytes)));
     first.chain(third).chain([("manifest_statement_v4.bin".to_owned(), specimen::manifest_of_statements())])
 }
 

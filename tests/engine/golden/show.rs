@@ -4,7 +4,7 @@
 use std::fmt::{Display, Write};
 
 use thalweg::PartitionConfig;
-use thalweg::internal::manifest::{Change, SegmentKind, decode_edit};
+use thalweg::internal::manifest::{Change, SegmentKind, TieredPrefix, decode_edit};
 use thalweg::internal::record::{
     BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, Spread, check_batch,
 };
@@ -33,6 +33,10 @@ pub(crate) fn show(name: &str, bytes: &[u8]) -> Result<String, Malformed> {
 
 fn quoted(text: impl Display) -> String {
     format!("\"{text}\"")
+}
+
+fn prefix_fields(TieredPrefix { start, end, newest_ms }: &TieredPrefix) -> Vec<(&'static str, String)> {
+    vec![("start", start.to_string()), ("end", end.to_string()), ("newest_ms", newest_ms.to_string())]
 }
 
 /// Bytes for people: as they are if plain ASCII, else in hex.
@@ -222,6 +226,7 @@ impl Lines {
             Control::Trim { partition, log_start } => {
                 ("trim", partition.0, vec![("log_start", log_start.to_string())])
             }
+            Control::TieredTrim { partition, prefix } => ("tiered_trim", partition.0, prefix_fields(prefix)),
             Control::Configure { partition, config } => ("configure", partition.0, settings(config)),
             Control::Joint { transaction, shards } => {
                 let shards: Vec<_> = shards.iter().map(|shard| shard.0).collect();
@@ -340,10 +345,12 @@ impl Lines {
             Change::TombstonesDropped { partition, .. } => {
                 one("tombstones_dropped", "partition", u64::from(partition.0))
             }
+            Change::TieredPrefix(partition, _) => one("tiered_prefix", "partition", u64::from(partition.0)),
             Change::Replica(_) => unreachable!("`replicas_v2` has those, and its own test"),
             Change::History(history) => one("history", "count", history.openings().len() as u64),
         };
         match change {
+            Change::TieredPrefix(_, prefix) => said.extend(prefix_fields(prefix)),
             Change::Floor { group, .. } => said.push(("group", group.to_string())),
             Change::TombstonesDropped { end, .. } => said.push(("end", end.to_string())),
             Change::History(history) => {

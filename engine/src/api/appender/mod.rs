@@ -279,7 +279,7 @@ mod tests {
         let offset = appender.end;
         appender.end = offset.plus(1);
         appender.status.set_end(appender.end);
-        appender.status.refuse(offset, &AppendError::OutOfSpace { shard: ShardId(0) });
+        appender.status.refuse(offset, &AppendError::OutOfSpace { shard: ShardId(0), backlog: None });
         assert_eq!(appender.check_taken(offset), Ok(offset));
 
         let error = appender.close().unwrap_err();

@@ -37,8 +37,6 @@ pub struct Scan {
     start_ms: i64,
     /// Whether it has yet to find a record of that time. Earlier batches are skipped.
     is_seeking: bool,
-    /// Whether it is reading the first record on disk, to learn if that search needs tiered storage.
-    is_probing: bool,
     /// Whether it starts at `Earliest` and has not read yet, so that a trim makes it miss nothing.
     pub(in crate::api) awaits_earliest: bool,
     /// Whether it has returned no batch since the log chose its position, which may be inside a batch.
@@ -60,7 +58,6 @@ impl Scan {
             goal: None,
             start_ms: i64::MIN,
             is_seeking: false,
-            is_probing: false,
             awaits_earliest: true,
             is_placed_by_log: true,
             tombstones: Tombstones::default(),
@@ -90,7 +87,6 @@ impl Scan {
         self.tombstones =
             if from == ReadFrom::Latest { Tombstones::resumed(Offset(0)) } else { Tombstones::default() };
         self.is_seeking = false;
-        self.is_probing = false;
         self.appender = None;
     }
 
@@ -143,10 +139,10 @@ impl Scan {
         !self.options.to_end && self.times().is_none()
     }
 
-    /// The offset before which the read ends, as far as that is known. A probe has to look beyond it.
+    /// The offset before which the read ends, as far as that is known.
     fn end(&self) -> Offset {
         let goal = self.goal.filter(|_| !self.follows()).unwrap_or(NO_END);
-        if self.is_probing { NO_END } else { goal.min(self.until_offset()) }
+        goal.min(self.until_offset())
     }
 
     pub(in crate::api) fn is_at_end(&self) -> bool {
@@ -156,9 +152,9 @@ impl Scan {
     fn wanted(&self, waits: bool) -> Wanted {
         Wanted {
             offsets: self.position..self.end(),
-            times: self.times().filter(|_| !self.is_probing),
+            times: self.times(),
             is_seeking: self.is_seeking,
-            waits: waits && self.follows() && !self.is_probing,
+            waits: waits && self.follows(),
         }
     }
 
@@ -220,7 +216,7 @@ impl Scan {
         while !self.is_at_end() {
             let Some(batch) = self.fetcher.next_batch(&self.wanted(false)) else {
                 // The offsets up to the next fetch have no record for this reader.
-                if let (ReadFrom::Offset(from), false) = (self.fetcher.from, self.is_probing) {
+                if let ReadFrom::Offset(from) = self.fetcher.from {
                     self.position = self.position.max(from.min(self.until_offset()));
                 }
                 break;
@@ -256,7 +252,7 @@ impl Scan {
             if batch.is_some() || self.is_at_end() || is_caught_up {
                 return Poll::Ready(Ok(batch));
             }
-            let is_for_news = self.fetcher.is_at_known_end() && !self.is_probing;
+            let is_for_news = self.fetcher.is_at_known_end();
             let response = ready!(self.fetcher.poll_response(context, &self.wanted(waits)));
             let is_last = response.as_ref().is_ok_and(|found| found.next >= found.end);
             self.receive(response, waits).inspect_err(|_| self.fetcher.restart(self.fetcher.from))?;
@@ -271,7 +267,6 @@ impl Scan {
                 self.fetcher.restart(ReadFrom::Offset(found.next));
                 self.position = found.end;
             }
-            Ok(found) if self.is_probing => self.probe(&found)?,
             Ok(found) => self.take(found, waits)?,
             Err(FetchError::BelowLogStart { log_start, wanted, .. })
                 if self.options.skips_trimmed || self.awaits_earliest || log_start <= self.position =>
@@ -284,38 +279,7 @@ impl Scan {
                 self.fetcher.restart(ReadFrom::Offset(log_start));
                 self.position = log_start.min(self.until_offset()).max(self.position);
             }
-            Err(FetchError::NotOnDisk { local_start, .. })
-                if self.is_probing || matches!(self.fetcher.from, ReadFrom::Timestamp(_)) =>
-            {
-                self.fetcher.restart(ReadFrom::Offset(local_start));
-                self.position = local_start;
-                self.is_probing = true;
-            }
             Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// Without tiered storage, a search by time is left to the disk only if the disk's first record had
-    /// arrived before that time. The store's records arrived earlier, so none matches unless it was dated
-    /// ahead.
-    fn probe(&mut self, found: &Found) -> Result<(), FetchError> {
-        let is_kept = |batch: &BatchView, offset| batch.is_opaque() || offset >= self.position;
-        let first_ms = found.batches.iter().find_map(|batch| {
-            let first = batch.records().flatten().find(|it| is_kept(batch, it.offset))?;
-            Some(first.timestamp_ms.max(batch.header().arrived_by_ms()))
-        });
-        match first_ms {
-            Some(first_ms) if first_ms < self.start_ms => {
-                self.fetcher.restart(ReadFrom::Timestamp(self.start_ms));
-                self.is_probing = false;
-            }
-            // Compaction has emptied these offsets.
-            None if found.next < found.end => self.fetcher.restart(ReadFrom::Offset(found.next)),
-            _ => {
-                let partition = self.fetcher.partition;
-                return Err(FetchError::NotOnDisk { partition, local_start: self.position });
-            }
         }
         Ok(())
     }

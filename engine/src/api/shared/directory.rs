@@ -19,6 +19,13 @@ use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 /// A reactor for the calling thread.
 pub(super) fn reactor(root: &Path) -> Result<Reactor, OpenError> {
     let backend = BlockingBackend::without_threads(root);
+    if let (Err(_), Some((scheme, _))) = (&backend, root.to_string_lossy().split_once("://")) {
+        let reason = "this is a store's URL, and this reader needs the log's data directory. To read a store \
+                      alone, open it as an archive, whose readers keep no position";
+        // The rest of the URL may have a credential.
+        let source = std::io::Error::new(ErrorKind::InvalidInput, reason);
+        return Err(OpenError::Io { path: format!("{scheme}://").into(), source });
+    }
     Ok(Reactor::new(backend.map_err(|source| OpenError::Io { path: root.to_owned(), source })?).erased())
 }
 

@@ -86,11 +86,13 @@ impl Run {
     async fn check_uploaded(&self, tier: &Tier, reason: &str) -> Result<(), String> {
         let backlog: u64 = measure(&self.log, &tier.shared).await.iter().flatten().map(|it| it.bytes).sum();
         let is_synced = backlog == 0 && is_synced(&self.log, &tier.shared, &tier.catalog).await;
+        let has_trimmed = !self.log.pending_trims().await.is_empty();
         let catalog = tier.catalog.read();
         let mut stored = catalog.partitions.values().map(|it| &it.meta);
         let has_deleted = stored.any(|it| find_partition(&self.log, &it.name, it.id).is_none());
         match backlog {
             0 if has_deleted => Err(format!("it still has deleted partitions; {reason}")),
+            0 if has_trimmed => Err(format!("it still has trimmed records; {reason}")),
             0 if is_synced => Ok(()),
             0 => Err(format!("it lacks new partitions, settings or cursors; {reason}")),
             _ => Err(format!("{backlog} B are not uploaded; {reason}")),

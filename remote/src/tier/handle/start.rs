@@ -233,14 +233,14 @@ impl Tier {
         let started_offline = !manifest.has_met_store();
         manifest.lease =
             terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));
-        let (catalog, shared) = (manifest.catalog().clone(), Arc::new(Shared::new(roles).with_claim(claim)));
+        let (catalog, shared) =
+            (manifest.catalog().clone(), Arc::new(Shared::new(store.url(), roles, claim)));
         let deleter = Deleter::new(store.clone(), CONCURRENT_REQUESTS);
         let (manifest, committer) = Manifest::new(manifest, shared.clone(), deleter.clone());
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), config.cache_bytes / 2));
         let limit = ReadLimit::new(config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64));
         let ((uploader, uploads), (maintainer, passes)) = (Commands::channel(), Commands::channel());
-        let trims = shared.roles.is_none().then(|| uploader.clone());
-        let reader = Reader::new(store.clone(), index.clone(), config.cache_bytes, limit, trims);
+        let reader = Reader::new(store.clone(), index.clone(), config.cache_bytes, limit);
         let cx = Arc::new(Context {
             uploader: uploader.clone(),
             ranges: Ranges::new(log.clone(), Arc::new(Publisher::new(catalog.clone(), reader))),

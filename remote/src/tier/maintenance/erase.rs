@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use thalweg::detail::{EraseError, EraseOptions, FileNumber, Remains};
+use thalweg::detail::{EraseError, EraseOptions, FileNumber, Remains, ShardId};
 use thalweg::internal::{ErasedPart, Erasers, LogExt};
 use thalweg::{Offset, PartitionId};
 use thalweg_io::mutex::lock;
@@ -54,6 +54,10 @@ async fn submit(
     match maintainer.submit(Job::Erase(options)).await {
         Ok(()) => Ok(std::mem::take(&mut lock(&cx.shared.erased))),
         Err(TierError::Stopped) => Err(EraseError::NoTieredStorage),
+        // The directory's copy of the manifest has the names of deleted partitions, and is rewritten too.
+        Err(TierError::Store(error)) if error.is_disk_full() && error.store != cx.store.url() => {
+            Err(EraseError::NoSpace(ShardId(0)))
+        }
         Err(error) => Err(EraseError::Store(error.to_string())),
     }
 }

@@ -108,6 +108,7 @@ impl Index {
     fn search(
         &self,
         id: PartitionId,
+        start: Offset,
         from: RemoteFrom,
         times: TimeRange,
         runs_of: impl Fn(FileNumber) -> Option<PageRuns>,
@@ -116,7 +117,7 @@ impl Index {
         let Some(kept) = catalog.of_id(id) else { return Step::Done(None) };
         let (after, since_ms) = match from {
             RemoteFrom::Offset(offset) => (offset, i64::MIN),
-            RemoteFrom::Timestamp(ms) => (kept.meta.start, ms),
+            RemoteFrom::Timestamp(ms) => (kept.meta.start.max(start), ms),
         };
         let later = &kept.runs[kept.runs.partition_point(|it| it.run.end_offset <= after)..];
         let later = later.iter().filter(|placed| placed.run.may_overlap(times));
@@ -145,11 +146,22 @@ impl Index {
         from: RemoteFrom,
         times: TimeRange,
     ) -> Result<Option<Located>, StoreError> {
+        self.locate_after(id, Offset(0), from, times).await
+    }
+
+    /// As [`locate`](Self::locate), if the log has trimmed the records before `start`.
+    pub(crate) async fn locate_after(
+        &self,
+        id: PartitionId,
+        start: Offset,
+        from: RemoteFrom,
+        times: TimeRange,
+    ) -> Result<Option<Located>, StoreError> {
         // The cache may drop a page before the next search.
         let mut read: Vec<(FileNumber, PageRuns)> = Vec::new();
         loop {
             let runs_of = |file| read.iter().find(|it| it.0 == file).map(|it| it.1.clone());
-            let page = match self.search(id, from, times, runs_of) {
+            let page = match self.search(id, start, from, times, runs_of) {
                 Step::Done(found) => return Ok(found),
                 Step::Needs(page) => page,
             };
@@ -164,7 +176,7 @@ impl Index {
 
     /// As [`locate`](Self::locate), but none if that would need a request.
     pub(crate) fn locate_cached(&self, id: PartitionId, offset: Offset, times: TimeRange) -> Option<Located> {
-        match self.search(id, RemoteFrom::Offset(offset), times, |file| self.cache.get(&file)) {
+        match self.search(id, offset, RemoteFrom::Offset(offset), times, |file| self.cache.get(&file)) {
             Step::Done(found) => found,
             Step::Needs(_) => None,
         }

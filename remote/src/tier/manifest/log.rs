@@ -234,10 +234,14 @@ impl ManifestLog {
         self.hold().await?;
         self.settle().await?;
         // A log that opens during an outage sees only the copy, so it must lag by at most one version.
-        if !self.stale || !self.takes_over {
-            self.update_copy().await?;
+        if self.stale && self.takes_over {
+            return Ok(());
         }
-        Ok(())
+        match self.update_copy().await {
+            // Only commits allow the log to free the space that the copy needs.
+            Err(TierError::Store(error)) if error.is_disk_full() && !self.stale => Ok(()),
+            updated => updated,
+        }
     }
 
     async fn write(&mut self, proposals: &[Proposal]) -> Result<Vec<Option<u32>>, TierError> {

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use thalweg::internal::record::TimeRange;
 use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
-use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
+use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog};
 use thalweg::{BatchView, Offset, PartitionId};
 use thalweg_io::mutex::lock;
 use tokio::runtime::Handle;
@@ -25,8 +25,7 @@ use super::limit::ReadLimit;
 use super::ranges::{self, bytes_of};
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
-use crate::tier::commands::{Job, Submitter};
-use crate::tier::error::{TierError, corrupt};
+use crate::tier::error::corrupt;
 use crate::tier::manifest::catalog::{Object, PartitionEntry, Placed};
 use crate::tier::manifest::edit::object_name;
 use crate::tier::manifest::index::{self, Located};
@@ -53,8 +52,6 @@ struct Inner {
     cache: ObjectCache,
     demand: Mutex<Demand>,
     warnings: LogThrottle,
-    /// Takes the log's trims. None in a shared store, whose owner decides when records may go.
-    uploader: Option<Submitter<Job>>,
 }
 
 /// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
@@ -123,18 +120,14 @@ impl RemoteLog for Reader {
         self.0.runs.catalog.read().of_id(partition).map_or(0, PartitionEntry::bytes)
     }
 
-    fn trim(&self, trim: RemoteTrim) {
-        let Some(uploader) = self.0.uploader.clone() else {
-            return trim
-                .fail("the store is shared; trim through the broker, the `ObjectLog` or `Tier::trim`");
-        };
-        self.0.runtime.spawn(async move {
-            match uploader.submit(Job::Trim(trim.partition(), trim.log_start())).await {
-                Ok(()) => trim.finish(),
-                Err(TierError::Stopped) => drop(trim),
-                Err(error) => trim.fail(error),
-            }
-        });
+    fn newest_ms(&self, partition: PartitionId) -> i64 {
+        let catalog = self.0.runs.catalog.read();
+        let runs = catalog.of_id(partition).into_iter().flat_map(|it| &it.runs);
+        runs.map(|placed| catalog.newest_ms(placed)).fold(i64::MIN, i64::max)
+    }
+
+    fn follows_trims(&self) -> bool {
+        !self.0.runs.catalog.is_shared()
     }
 }
 
@@ -145,7 +138,6 @@ impl Reader {
         runs: Arc<index::Index>,
         cache_bytes: u64,
         limit: ReadLimit,
-        uploader: Option<Submitter<Job>>,
     ) -> Reader {
         let (cache, demand) = (ObjectCache::new(store, cache_bytes, limit), Mutex::new(Demand::new()));
         Reader(Arc::new(Inner {
@@ -154,7 +146,6 @@ impl Reader {
             cache,
             demand,
             warnings: LogThrottle::default(),
-            uploader,
         }))
     }
 
@@ -216,10 +207,10 @@ impl Reader {
         let (id, mut start) = (fetch.partition(), self.start_of(fetch.partition()));
         let stored_end = self.0.runs.catalog.read().of_id(id).map_or(Offset(0), PartitionEntry::end);
         let found = loop {
-            // The log learns of a trim after the manifest. A fetch of trimmed offsets must fail instead of
+            // The log learns of retention after the manifest. A fetch of trimmed offsets must fail instead of
             // getting the first remaining run.
             fetch = fetch.trimmed_to(start.unwrap_or(Offset(0)))?;
-            let found = self.0.runs.locate(id, fetch.from(), fetch.times()).await;
+            let found = self.0.runs.locate_after(id, fetch.start(), fetch.from(), fetch.times()).await;
             if std::mem::replace(&mut start, self.start_of(id)) == start {
                 break found;
             }
@@ -268,7 +259,7 @@ impl Reader {
         &Located { placed, object }: &Located,
         fetch: &RemoteFetch,
     ) -> Result<(Vec<BatchView>, Offset), ReadError> {
-        let start = || RemoteFrom::Offset(self.start_of(fetch.partition()).unwrap_or(placed.run.base_offset));
+        let start = || RemoteFrom::Offset(fetch.start());
         let from = match fetch.from() {
             // The index is no guide to time if it lacks the timestamps of some batches.
             RemoteFrom::Timestamp(_) if placed.run.has_untimed() => start(),

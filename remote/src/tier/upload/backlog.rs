@@ -22,6 +22,9 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog
         shared.measured(shard, &untiered);
         all.push(untiered);
     }
+    if let Some(text) = shared.describe_backlog() {
+        log.describe_backlog(&text);
+    }
     if shared.embedded.get().is_some() {
         let is_full = shared.is_full();
         let full = all.iter().flatten().take_while(|_| is_full).map(|it| it.partition);

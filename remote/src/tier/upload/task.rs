@@ -16,8 +16,10 @@ use crate::tier::follow::Follower;
 use crate::tier::manifest::log::is_outdated;
 use crate::tier::panics::catch_panic;
 
-/// The delay before failed work is retried.
+/// The delay before failed work is retried. It grows to a tenth of the time for which rounds have failed,
+/// because a revoked key can fail them at once for days.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// Whether two jobs can share their requests to the store.
 fn are_alike(a: Job, b: Job) -> bool {
@@ -38,6 +40,7 @@ fn highest_offsets(jobs: &[Job]) -> BTreeMap<PartitionId, Offset> {
 pub(crate) struct Uploader {
     pub(super) cx: Arc<Context>,
     follower: Follower,
+    failing_since: Option<Instant>,
     pub(super) turns: Turns,
     pub(super) staged: Staged,
     /// New partitions whose metadata has been uploaded.
@@ -47,7 +50,14 @@ pub(crate) struct Uploader {
 impl Uploader {
     pub(crate) fn new(cx: Arc<Context>) -> Uploader {
         let (turns, staged) = (Turns::new(cx.log.shards()), Staged::default());
-        Uploader { cx, follower: Follower::new(), turns, staged, announced: BTreeSet::new() }
+        Uploader {
+            cx,
+            follower: Follower::new(),
+            failing_since: None,
+            turns,
+            staged,
+            announced: BTreeSet::new(),
+        }
     }
 
     /// Runs until the handle is dropped. After fencing or a panic, it only rejects commands.
@@ -82,16 +92,19 @@ impl Uploader {
         let look_again = Duration::from_millis((self.cx.config.upload_age_max_ms / 4).clamp(20, 1000));
         let round = catch_panic(async {
             self.follower.follow(&self.cx, false).await?;
+            self.follow_trims().await?;
             let round = self.upload(None).await?;
             self.sync_if_due().await.map(|()| round)
         });
-        match round.await {
+        let (round, failing_since) = (round.await, self.failing_since.take());
+        match round {
             Ok(Round::Progressed) => Duration::ZERO,
             Ok(_) => look_again,
             Err(error) if is_outdated(&error) => look_again / 10,
             Err(error) => {
                 self.cx.report(error).await;
-                RETRY_AFTER
+                let since = *self.failing_since.insert(failing_since.unwrap_or_else(Instant::now));
+                (since.elapsed() / 10).clamp(RETRY_AFTER, RETRY_AFTER_MAX)
             }
         }
     }
@@ -123,6 +136,9 @@ impl Uploader {
     async fn attempt(&mut self, jobs: &[Job]) -> Result<(), TierError> {
         self.cx.shared.fatal.get().cloned().map_or(Ok(()), Err)?;
         self.follower.follow(&self.cx, jobs[0] != Job::Sync).await?;
+        if matches!(jobs[0], Job::Flush | Job::Sync) {
+            self.follow_trims().await?;
+        }
         match jobs[0] {
             Job::Trim(..) => self.trim(&highest_offsets(jobs)).await,
             Job::StoreState(..) => self.cover_with_states(&highest_offsets(jobs)).await,

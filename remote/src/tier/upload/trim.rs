@@ -1,7 +1,8 @@
-//! Drops the oldest records of partitions on request.
+//! Drops the oldest records of partitions from the store: on request, and after the log has trimmed them.
 
 use std::collections::BTreeMap;
 
+use thalweg::internal::LogExt;
 use thalweg::{FetchError, Offset, Partition, PartitionId};
 
 use super::task::Uploader;
@@ -18,6 +19,18 @@ fn trimmed_entries(catalog: &Catalog, starts: &BTreeMap<PartitionId, Offset>) ->
 }
 
 impl Uploader {
+    /// Carries the log's trims to the store. A node's own trims never change a store that others share.
+    pub(super) async fn follow_trims(&mut self) -> Result<(), TierError> {
+        let starts = if self.cx.is_shared() { BTreeMap::new() } else { self.cx.log.pending_trims().await };
+        if !starts.is_empty() {
+            // The store may be ahead of the local copy.
+            self.cx.take_ownership().await?;
+            self.trim(&starts).await?;
+            self.cx.shared.uploaded(0, 0);
+        }
+        Ok(())
+    }
+
     /// Moves the start of all these partitions with one commit.
     pub(super) async fn trim(&mut self, starts: &BTreeMap<PartitionId, Offset>) -> Result<(), TierError> {
         // Without an entry, a recovery would start the partition at 0 and reuse the trimmed offsets.

@@ -10,7 +10,7 @@ use thalweg_tests::{Host, HostExt, Sim, block_on};
 
 use crate::simulated::scenarios::{EIO, append_until_refused, check, fill, keeps_working, on_disks, value};
 
-const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0) };
+const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0), backlog: None };
 
 /// Leaves room for `more` bytes beside what is on the disk, which was as large as can be.
 fn leave_room(host: &Sim, more: u64) {
