@@ -52,24 +52,22 @@ impl Witness {
         Witness { offset: record.offset, checksum: Witness::checksum(record) }
     }
 
-    /// Whether another record has taken its place. One that is gone or corrupt proves nothing.
-    fn is_replaced(self, partition: &Partition, checksum: Checksum) -> Result<bool, AttachError> {
+    /// Whether the partition still has this record. None if it is gone or corrupt, which proves nothing.
+    fn is_kept(self, partition: &Partition, checksum: Checksum) -> Result<Option<bool>, AttachError> {
         let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
         let batches = match partition.fetch(self.offset, options).wait() {
             Ok(fetched) => fetched.batches,
-            Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(false),
-            Err(error) if error.is_corrupt() => return Ok(false),
+            Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(None),
+            Err(error) if error.is_corrupt() => return Ok(None),
             Err(error) => return Err(partition.named(error).into()),
         };
         let is_rewritten =
             |batch: &BatchView| batch.is_opaque() && batch.header().record_count < batch.header().offset_span;
-        let Some(batch) = batches.into_iter().next().filter(|it| !is_rewritten(it)) else { return Ok(false) };
+        let Some(batch) = batches.into_iter().next().filter(|it| !is_rewritten(it)) else { return Ok(None) };
         let batch = batch.for_reader(self.offset, true);
-        let found = batch.records().next().and_then(Result::ok);
         // A later record means that compaction has removed the witness.
-        Ok(found.is_some_and(|it| {
-            it.offset < self.offset || it.offset == self.offset && checksum(&it) != self.checksum
-        }))
+        let found = batch.records().next().and_then(Result::ok).filter(|it| it.offset <= self.offset);
+        Ok(found.map(|it| it.offset == self.offset && checksum(&it) == self.checksum))
     }
 }
 
@@ -90,6 +88,18 @@ impl Checkpoint {
     /// The offset at which the first fetch begins.
     pub(super) fn next(&self) -> Offset {
         self.offset.unwrap_or_default()
+    }
+
+    /// This position in `partition`, which a recovery or a takeover has created in place of the position's
+    /// own. Those give out the lost offsets again, so the store must have the very record that was read last.
+    pub(super) fn carried_over(
+        self,
+        partition: &Partition,
+        local_start: Offset,
+    ) -> Result<Option<Checkpoint>, AttachError> {
+        let last = self.witness.filter(|it| it.offset.plus(1) >= self.next() && it.offset < local_start);
+        let is_kept = last.map_or(Ok(None), |it| it.is_kept(partition, Witness::checksum))? == Some(true);
+        Ok(is_kept.then_some(Checkpoint { partition: partition.id, point: HistoryPoint::default(), ..self }))
     }
 
     /// Whether [`is_rolled_back`](Self::is_rolled_back) may hold although the partition has not grown.
@@ -124,7 +134,7 @@ impl Checkpoint {
         // A reader that needs only the disk must not depend on the store.
         match self.witness.filter(|seen| !is_proven && seen.offset >= on_disk.start) {
             Some(seen) if seen.offset >= on_disk.end => Ok(true),
-            Some(seen) => seen.is_replaced(partition, checksum),
+            Some(seen) => Ok(seen.is_kept(partition, checksum)? == Some(false)),
             None => Ok(false),
         }
     }

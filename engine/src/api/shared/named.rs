@@ -55,7 +55,8 @@ pub struct Named {
 impl Reader<Named> {
     /// Opens `partition` of the log in `data_dir`, at the position that the directory `positions` has for
     /// `name`. A new name starts at `from`. The directory is created if necessary. A name belongs to one
-    /// partition.
+    /// partition. After a recovery from an object store, a position holds if the store has the last record
+    /// that was read.
     ///
     /// # Errors
     /// [`PositionError`]. After `Mismatch`, `Overtaken`, `MissedTombstones` or `Corrupt`, go on with
@@ -67,11 +68,19 @@ impl Reader<Named> {
         name: &str,
         from: ReadFrom,
     ) -> Result<NamedReader, PositionError> {
-        let file = PositionFile::open(positions.as_ref(), name)?;
+        let mut file = PositionFile::open(positions.as_ref(), name)?;
         let Some(mut stored) = file.stored()? else {
             return NamedReader::start(data_dir.as_ref(), partition, file, from);
         };
         let attachment = Attachment::open(data_dir.as_ref(), partition, false)?;
+        let (directory, found) = (attachment.view.identity(), &attachment.found);
+        if (stored.directory, stored.checkpoint.partition) != (directory, found.info.id)
+            && let Some(checkpoint) =
+                stored.checkpoint.carried_over(&found.partition, found.info.local_start)?
+        {
+            stored = Position { directory, checkpoint };
+            file.replace(stored)?;
+        }
         let tombstones = check(&attachment, &file, &mut stored)?;
         let reader = SharedReader::at(attachment, ReadFrom::Offset(stored.checkpoint.next()))?;
         Ok(NamedReader::new_named(reader, file, stored, tombstones))

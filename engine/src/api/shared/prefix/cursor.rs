@@ -1,7 +1,11 @@
 //! A reader's place in one of its partitions, and the checks that keep it from skipping records.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use super::error::PrefixError;
 use crate::api::fetching::Fetched;
+use crate::api::log::Log;
 use crate::api::partition::Partition;
 use crate::api::reader::tombstones::Tombstones;
 use crate::api::shared::changes::Summary;
@@ -11,6 +15,9 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, ReadFrom};
 use crate::manifest::History;
 use crate::record::BatchView;
+
+/// Partitions that have changed. A deleted one has no summary.
+pub(super) type Summaries = BTreeMap<PartitionId, Option<Summary>>;
 
 pub(super) struct Cursor {
     pub summary: Summary,
@@ -164,6 +171,33 @@ impl Cursor {
         (self.next, self.awaits_earliest) = (self.next.max(fetched.next.min(end)), false);
         Ok(())
     }
+}
+
+/// Moves the entries to the partitions that a recovery or a takeover has created in place of theirs.
+/// Returns whether the store has confirmed any.
+pub(super) fn carry_over(
+    log: &Log,
+    stored: &mut BTreeMap<Arc<str>, Checkpoint>,
+    partitions: &Summaries,
+    is_other_directory: bool,
+) -> Result<bool, AttachError> {
+    let mut is_confirmed = false;
+    for (id, summary) in partitions.iter().filter_map(|(id, it)| Some((*id, it.as_ref()?))) {
+        let entry = stored.get_mut(&summary.name).filter(|it| is_other_directory || it.partition != id);
+        let Some(entry) = entry else { continue };
+        let partition = partition_of(log, id, summary);
+        if let Some(carried) = entry.carried_over(&partition, summary.local_start)? {
+            (*entry, is_confirmed) = (carried, true);
+        } else if is_other_directory {
+            // No opening of this directory has written that point, so the entry counts as rolled back.
+            (entry.partition, entry.point.group) = (id, u64::MAX);
+        }
+    }
+    Ok(is_confirmed)
+}
+
+pub(super) fn partition_of(log: &Log, id: PartitionId, summary: &Summary) -> Partition {
+    Partition::new(id, summary.name.clone(), log.links()[id.0 as usize % log.shards()].clone())
 }
 
 pub(super) fn is_deletion(error: &AttachError) -> bool {

@@ -12,14 +12,14 @@ use rustc_hash::FxHashMap;
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{Nanos, monotonic};
 
-use super::cursor::{Cursor, is_deletion};
+use super::cursor::{Cursor, Summaries, carry_over, is_deletion, partition_of};
 use super::error::PrefixError;
 use super::journal::{Journal, Positions, Updates};
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::log::Log;
 use crate::api::partition::Partition;
 use crate::api::shared::attachment::new_watch_key;
-use crate::api::shared::changes::{ChangeFeed, Summary};
+use crate::api::shared::changes::ChangeFeed;
 use crate::api::shared::checkpoint::Checkpoint;
 use crate::api::shared::pace::POLL_US_MAX;
 use crate::api::shared::{AttachError, LogView, PositionError};
@@ -90,7 +90,7 @@ pub struct PrefixReader {
     cursors: FxHashMap<PartitionId, Cursor>,
     ids: FxHashMap<Arc<str>, PartitionId>,
     /// Partitions that wait for the deletion of another with their name, which the view may show later.
-    successors: BTreeMap<PartitionId, Option<Summary>>,
+    successors: Summaries,
     /// The partitions that wait for their turn.
     queue: VecDeque<PartitionId>,
     fetches: ProcessLocal<Vec<(Partition, Fetching)>>,
@@ -159,16 +159,22 @@ impl PrefixReader {
         from: Option<ReadFrom>,
     ) -> Result<Self, PrefixError> {
         let (mut reader, histories) = PrefixReader::subscribe(data_dir, prefix)?;
-        let (directory, stored) = (reader.view.identity(), &journal.positions);
+        let (directory, stored) = (reader.view.identity(), &mut journal.positions);
         let mismatch = |reason| Err(PrefixError::Mismatch { path: journal.path.clone(), reason });
         match from {
             Some(from) => {
                 journal.positions =
                     Positions { directory, prefix: prefix.into(), entries: reader.start(from)? };
             }
-            None if stored.directory != directory => return mismatch("another log".to_owned()),
             None if stored.prefix != prefix => return mismatch(format!("the prefix {:?}", stored.prefix)),
-            None => reader.resume(&stored.entries, &histories),
+            None => {
+                let (partitions, is_other) = (reader.feed.take().partitions, stored.directory != directory);
+                if !carry_over(&reader.log, &mut stored.entries, &partitions, is_other)? && is_other {
+                    return mismatch("another log".to_owned());
+                }
+                stored.directory = directory;
+                reader.resume(stored, partitions, &histories);
+            }
         }
         journal.write_snapshot()?;
         reader.journal = Some(journal);
@@ -204,7 +210,7 @@ impl PrefixReader {
         self.apply(self.feed.take().partitions);
         let mut entries = BTreeMap::new();
         for (id, cursor) in &mut self.cursors {
-            let partition = partition_of(&self.log, *id, cursor);
+            let partition = partition_of(&self.log, *id, &cursor.summary);
             match cursor.seek(&partition, from) {
                 // The feed reports the deletion.
                 Err(error) if is_deletion(&error) => {}
@@ -214,9 +220,8 @@ impl PrefixReader {
         Ok(entries)
     }
 
-    fn resume(&mut self, stored: &BTreeMap<Arc<str>, Checkpoint>, histories: &[History]) {
-        let mut partitions = self.feed.take().partitions;
-        for (name, entry) in stored {
+    fn resume(&mut self, stored: &Positions, mut partitions: Summaries, histories: &[History]) {
+        for (name, entry) in &stored.entries {
             // After a rollback, another partition may have the id.
             let found = partitions.get_mut(&entry.partition).and_then(|it| it.take_if(|it| it.name == *name));
             let Some(summary) = found else {
@@ -254,8 +259,8 @@ impl PrefixReader {
         }
         let found = self.ids.get(partition).and_then(|id| Some((*id, self.cursors.get_mut(id)?)));
         let (id, cursor) = found.ok_or_else(|| AttachError::NoSuchPartition(partition.to_owned()))?;
-        let (entry, name) =
-            (cursor.seek(&partition_of(&self.log, id, cursor), from)?, cursor.summary.name.clone());
+        let source = partition_of(&self.log, id, &cursor.summary);
+        let (entry, name) = (cursor.seek(&source, from)?, source.name);
         cursor.is_queued &= self.fetches.extract_if(.., |(it, _)| it.id == id).count() == 0;
         self.enqueue(id);
         self.ready.retain(|item| match item {
@@ -406,7 +411,7 @@ impl PrefixReader {
         self.ready.extend(changes.error.filter(|_| !self.to_end).map(|error| Err(error.into())));
     }
 
-    fn apply(&mut self, mut changed: BTreeMap<PartitionId, Option<Summary>>) {
+    fn apply(&mut self, mut changed: Summaries) {
         for (id, summary) in std::mem::take(&mut self.successors) {
             changed.entry(id).or_insert(summary);
         }
@@ -455,7 +460,7 @@ impl PrefixReader {
             if !cursor.is_queued {
                 continue;
             }
-            let partition = partition_of(&self.log, id, cursor);
+            let partition = partition_of(&self.log, id, &cursor.summary);
             if let Err(error) = cursor.verify(&self.view, &partition) {
                 self.ready.push_back(Err(error));
                 self.queue.push_back(id);
@@ -467,10 +472,6 @@ impl PrefixReader {
         }
         self.fetches.len() > before
     }
-}
-
-fn partition_of(log: &Log, id: PartitionId, cursor: &Cursor) -> Partition {
-    Partition::new(id, cursor.summary.name.clone(), log.links()[id.0 as usize % log.shards()].clone())
 }
 
 /// Waits for each event. It ends after an error, until the next [`seek`](PrefixReader::seek).
