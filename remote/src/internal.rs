@@ -84,7 +84,9 @@ pub mod tls {
 }
 
 pub mod tiered {
-    pub use crate::tiered::{Attachment, MANIFEST_COPY, absolute_url, record_store};
+    pub use crate::tiered::{
+        Attachment, MANIFEST_COPY, RECOVERY_NAME, absolute_url, has_given_up, record_store,
+    };
 }
 
 pub mod tier {
@@ -98,6 +100,7 @@ pub mod tier {
     pub use crate::tier::recovery::inspect::{
         CorruptObject, read_catalog, read_catalog_root, verify, verify_partition,
     };
+    pub use crate::tier::recovery::recover::rehearse;
     pub use crate::tier::restored::check_restored;
     pub use crate::tier::roles::Roles;
     pub use crate::tier::starts::{KnownStarts, StartCheck, Starts};

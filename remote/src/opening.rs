@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::store;
-use crate::tier::StartError;
+use crate::tier::{RecoverError, StartError, TierError};
 
 /// What a path must not have in a `file:` URL.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b'#');
@@ -34,6 +34,9 @@ pub enum OpenError {
         /// The store's URL.
         store: String,
     },
+    /// A recovery or a change of ownership was refused, or could not change a partition.
+    #[error(transparent)]
+    Recover(RecoverError),
     /// This log cannot use this store.
     #[error("{0}")]
     Refused(&'static str),
@@ -45,6 +48,18 @@ pub enum OpenError {
         /// The operating system's error.
         source: io::Error,
     },
+}
+
+impl From<RecoverError> for OpenError {
+    fn from(error: RecoverError) -> OpenError {
+        if let RecoverError::Tier(error) = error { error.into() } else { OpenError::Recover(error) }
+    }
+}
+
+impl From<TierError> for OpenError {
+    fn from(error: TierError) -> OpenError {
+        OpenError::Start(error.into())
+    }
 }
 
 pub(crate) fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> OpenError {

@@ -1,6 +1,8 @@
 //! Opens a log together with its object store, and records that store in the data directory.
 
 mod attachment;
+mod give_up;
+mod takeover;
 
 use std::path::{Path, PathBuf};
 
@@ -8,6 +10,8 @@ use thalweg::internal::{LogExt, STORE_NAME, StoreRecord, StoreRole, store_url};
 use thalweg::{Config, Engine};
 use thalweg_io::small_file;
 
+pub use self::give_up::{give_up, has_given_up};
+pub use self::takeover::{RECOVERY_NAME, open_or_recover, take_over};
 use crate::opening::failed_at;
 pub use crate::opening::{OpenError, absolute_url};
 use crate::redact;
@@ -60,7 +64,7 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// The directory and its backups record the URL. A directory owns the store if it is the very directory that
 /// last wrote there, and is not older than the store. Any other directory opens too, and reads. It changes
 /// nothing in the store, keeps its tiered records on disk, and refuses appends to tiered partitions with
-/// [`NotOwner`](thalweg::AppendError::NotOwner) until the program calls `take_over` or `give_up`.
+/// [`NotOwner`](thalweg::AppendError::NotOwner) until the program calls [`take_over`] or [`give_up`].
 ///
 /// | Case | What happens |
 /// |---|---|

@@ -14,7 +14,7 @@ use super::copied::CopiedManifest;
 use crate::opening::absolute_url;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
-use crate::tier::manifest::local_copy::{MANIFEST_COPY, last_copied};
+use crate::tier::manifest::local_copy::{MANIFEST_COPY, last_copied, read_copied};
 use crate::tier::read_only::{Client, ReadOnlyTier};
 
 /// As [`LogView::open`], but the view also reads the records that have left the disk, from the store that the
@@ -149,7 +149,9 @@ impl LazyTier {
         };
         let copied = last_copied(&self.data_dir.join(MANIFEST_COPY))?;
         let is_owner = StoreRecord::read(&self.data_dir)?.is_none_or(|it| it.role == StoreRole::Owner);
-        let client = Client::Directory { identity: self.identity, copied, is_owner };
+        let known =
+            (!is_owner).then(|| read_copied(&self.data_dir.join(MANIFEST_COPY)).unwrap_or_default().into());
+        let client = Client::Directory { identity: self.identity, copied, known };
         let (tier, threads) = ReadOnlyTier::start(store, client)?;
         *started = Some(Started { tier: tier.clone(), recorded, _threads: threads });
         Ok(Some(tier))

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::closing::NOTE_NAME as GARBAGE_NAME;
 pub use self::embedded::{Attachment, maintain, status, upload};
-pub(crate) use self::embedded::{embed, end_with_engine, stop_embedded};
+pub(crate) use self::embedded::{check_owner, embed, end_with_engine, stop_embedded};
 pub use self::ext::TierExt;
 pub use self::start::{Ownership, StartError, open_tier};
 use super::commands::{Job, Submitter};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use thalweg::Offset;
@@ -44,8 +44,9 @@ const MISSING_MAX: usize = 1024;
 /// Whose fetches the tier serves.
 pub(crate) enum Client {
     /// A view of the data directory with this identity, whose copy of the manifest has reached this version.
-    /// A directory that does not own the store may end before it, and still shares its oldest records.
-    Directory { identity: u128, copied: u64, is_owner: bool },
+    /// A directory that does not own the store gives that copy as `known`. It may end before the store, and
+    /// have other partition ids, but still shares the oldest records.
+    Directory { identity: u128, copied: u64, known: Option<Box<Catalog>> },
     /// A log without files, which is shown the manifest's partitions.
     Stored(StoredLog),
 }
@@ -65,6 +66,8 @@ struct Inner {
     expired_at: Mutex<Instant>,
     /// The objects that have caused a reload. One that is lost would otherwise cause one for each fetch.
     missing: Mutex<BTreeSet<String>>,
+    /// Set once the store is known to have a start of the directory.
+    has_started: OnceLock<()>,
 }
 
 struct Reload {
@@ -98,7 +101,8 @@ impl ReadOnlyTier {
         let store: Arc<dyn ObjectStore> =
             Arc::new(RetryingStore::new(store, requests).map_err(std::io::Error::other)?);
         let catalog = match client {
-            Client::Directory { .. } => SharedCatalog::default(),
+            Client::Directory { known: None, .. } => SharedCatalog::default(),
+            Client::Directory { .. } => SharedCatalog::with_own_ids(),
             Client::Stored(_) => SharedCatalog::numbered(),
         };
         let cache_bytes = TierConfig::default().resolved().cache_bytes;
@@ -114,6 +118,7 @@ impl ReadOnlyTier {
             last_reload: tokio::sync::Mutex::default(),
             expired_at: Mutex::new(Instant::now()),
             missing: Mutex::default(),
+            has_started: OnceLock::new(),
         };
         Ok(ReadOnlyTier(Arc::new(inner)))
     }
@@ -200,13 +205,20 @@ impl ReadOnlyTier {
             (catalog.number, catalog.owner)
         };
         let url = self.url();
-        if let Client::Directory { identity, copied, .. } = self.0.client
-            && (owner != identity || number < copied)
+        // A drill has copied the owner's manifest.
+        let is_related = |known: &Catalog| known.owner == owner || self.0.has_started.get().is_some();
+        if let Client::Directory { identity, copied, ref known } = self.0.client
+            && (owner != identity && !known.as_deref().is_some_and(is_related) || number < copied.max(1))
         {
             // A log that has committed nothing yet has only recorded its start.
             let starts = format!("starts/{identity:032x}/");
             let reason = match self.0.store.list(&starts, "", 1).await {
                 Ok(starts) if number.max(copied) == 0 && !starts.is_empty() => return leave_to_disk(fetch),
+                // Another directory has recovered this log.
+                Ok(starts) if known.is_some() && !starts.is_empty() && number >= copied => {
+                    self.0.has_started.get_or_init(|| ());
+                    return self.admit_to_entry(fetch);
+                }
                 Err(error) => error.to_string(),
                 Ok(_) if number == 0 => {
                     format!("{url} has no data of this log; check the URL and its prefix")
@@ -221,14 +233,25 @@ impl ReadOnlyTier {
             fetch.fail(reason);
             return None;
         }
-        let entry = self.catalog().of_id(fetch.partition()).map(|it| (it.meta.clone(), it.end()));
+        self.admit_to_entry(fetch)
+    }
+
+    fn admit_to_entry(&self, fetch: RemoteFetch) -> Option<RemoteFetch> {
+        let (id, url) = (fetch.partition(), self.url());
+        if let Client::Directory { identity, known: Some(known), .. } = &self.0.client {
+            // Only an entry's number shows that the owner has not created the partition again.
+            let copied = known.of_id(id).filter(|_| known.owner == *identity).map(|it| it.meta.number);
+            let number = copied.or_else(|| Some(self.catalog().of_name(fetch.name()?)?.meta.number));
+            number.into_iter().for_each(|number| self.0.catalog.give_id(number, id));
+        }
+        let entry = self.catalog().of_id(id).map(|it| (it.meta.clone(), it.end()));
         // The partition has become tiered after its last trim, or has been deleted.
         let Some((meta, end)) = entry else { return leave_to_disk(fetch) };
         let (Range { start: local_start, end: log_end }, name) = (fetch.on_disk(), &meta.name);
         // A view is refreshed once for each read. Compaction may have removed a value whose successor the
         // view lacks, so then it has to keep up with the store.
         let checks_end = match self.0.client {
-            Client::Directory { is_owner: true, .. } => meta.config.compact || !fetch.continues(),
+            Client::Directory { known: None, .. } => meta.config.compact || !fetch.continues(),
             Client::Directory { .. } => meta.config.compact && !fetch.is_probe(),
             Client::Stored(_) => false,
         };

@@ -94,6 +94,11 @@ impl Starts {
         Ok(KnownStarts { prefix: self.prefix.clone(), names: self.list(&*self.local).await? })
     }
 
+    /// Whether the directory, or a copy of it, has ever started on the store.
+    pub(crate) async fn are_in(&self, store: &dyn ObjectStore) -> Result<bool, StoreError> {
+        Ok(!self.list(store).await?.is_empty())
+    }
+
     /// Checks that the store's last start is this directory's. It writes nothing.
     ///
     /// # Errors

@@ -120,6 +120,11 @@ impl Attachment {
         if Attachment::of(engine).is_some() {
             return Err(OpenError::Refused("the log is open with a store already"));
         }
+        if self.stays_given_up(engine)? {
+            end_with_engine(engine, self.data_dir.clone());
+            return Ok(());
+        }
+        self.finish_recovery(engine)?;
         let wait = match checked {
             Some(wait) => wait,
             None if engine.partitions().is_empty()
@@ -134,12 +139,12 @@ impl Attachment {
         self.start_within(engine, wait)
     }
 
-    fn record(&self) -> Result<Option<StoreRecord>, OpenError> {
+    pub(super) fn record(&self) -> Result<Option<StoreRecord>, OpenError> {
         StoreRecord::read(&self.data_dir).map_err(failed_at(self.data_dir.join(STORE_NAME)))
     }
 
     /// Whether the directory has committed to any store.
-    fn has_committed(&self) -> Result<bool, OpenError> {
+    pub(super) fn has_committed(&self) -> Result<bool, OpenError> {
         let folder = self.data_dir.join(MANIFEST_COPY);
         last_copied(&folder).map(|last| last > 0).map_err(failed_at(folder))
     }

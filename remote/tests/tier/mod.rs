@@ -34,6 +34,7 @@ mod shared;
 mod single;
 mod sizes;
 mod slow_link;
+mod takeover;
 mod times;
 mod trouble;
 mod truth;

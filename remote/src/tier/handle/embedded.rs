@@ -114,6 +114,12 @@ pub fn maintain(log: &Log) -> Result<(), TierError> {
     maintainer.and_then(|it| block_on(it.submit(maintenance::Job::Pass))).map_err(|error| explain(log, error))
 }
 
+/// Asks the store whether the log's tier is still its owner.
+pub(crate) fn check_owner(log: &Log) -> Result<(), TierError> {
+    let uploader = with_tier(log, |tier| tier.commands.0.clone()).ok_or(TierError::Stopped)?;
+    block_on(uploader.submit(Job::CheckOwner))
+}
+
 /// Makes the engine's close end the tier that its log has by then.
 pub(crate) fn end_with_engine(engine: &mut Engine, data_dir: PathBuf) {
     let log = engine.log().clone();

@@ -172,10 +172,14 @@ impl ManifestLog {
         TierError::Fenced { store: self.store.url().to_owned(), owner, epoch, number }
     }
 
-    /// Commits a version that makes `owner` the owner.
-    pub(crate) async fn transfer_to(&mut self, owner: u128, changes: Vec<Change>) -> Result<(), TierError> {
-        self.owner = owner;
-        self.commit_with(|_| changes, false).await
+    /// Fences all earlier writers for a takeover, and leaves the local copy as it is. The version's owner is
+    /// the inverse of this directory's identity: as the owner, it would drop the partitions that it lacks.
+    pub(crate) async fn fence(&mut self) -> Result<(), TierError> {
+        let (copy, owner) = (self.copy.take(), self.owner);
+        self.owner = !owner;
+        let fenced = self.take_ownership(|_| Vec::new()).await;
+        (self.copy, self.owner, self.takes_over) = (copy, owner, true);
+        fenced
     }
 
     /// Commits the changes that `plan` makes for the current state, as an owner that has no other task.
@@ -367,7 +371,7 @@ impl ManifestLog {
         }
     }
 
-    pub(super) async fn update_copy(&mut self) -> Result<(), TierError> {
+    pub(crate) async fn update_copy(&mut self) -> Result<(), TierError> {
         let Some(copy) = &mut self.copy else { return Ok(()) };
         if self.stale {
             copy.clear().await?;

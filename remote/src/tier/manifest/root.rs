@@ -1,6 +1,6 @@
 //! The root in memory, which the committer updates and all others read.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thalweg::{Log, Offset, Partition, PartitionId};
@@ -24,6 +24,8 @@ pub(crate) struct SharedCatalog {
     node: Option<Log>,
     /// Whether the entries' numbers are their ids, for a reader that has no log.
     is_numbered: bool,
+    /// For a directory that does not own the store, the ids that it has given to entries, by their numbers.
+    own_ids: Option<Arc<Mutex<BTreeMap<u32, PartitionId>>>>,
 }
 
 impl SharedCatalog {
@@ -36,6 +38,17 @@ impl SharedCatalog {
         SharedCatalog { is_numbered: true, ..SharedCatalog::default() }
     }
 
+    /// The entries have no ids until they are [given](Self::give_id) some.
+    pub(crate) fn with_own_ids() -> SharedCatalog {
+        SharedCatalog { own_ids: Some(Arc::default()), ..SharedCatalog::default() }
+    }
+
+    pub(crate) fn give_id(&self, number: u32, id: PartitionId) {
+        let mut catalog = self.write();
+        self.own_ids.iter().for_each(|ids| _ = lock(ids).insert(number, id));
+        catalog.bind(number, id);
+    }
+
     /// How far a partition's tombstones are dropped, for a reader that has no log. A log knows that itself.
     pub(crate) fn tombstones_end(&self, id: PartitionId) -> Option<Offset> {
         self.read().of_id(id).filter(|_| self.is_numbered).map(|kept| kept.meta.tombstones_end)
@@ -43,10 +56,12 @@ impl SharedCatalog {
 
     /// The id of a partition in this process. It is an unused one if a node lacks the partition.
     fn local_id(&self, meta: &TieredPartition) -> PartitionId {
-        match &self.node {
-            Some(log) => log.partition(&meta.name).map_or(PartitionId(u32::MAX - meta.number), |it| it.id()),
-            None if self.is_numbered => PartitionId(meta.number),
-            None => meta.id,
+        let unused = PartitionId(u32::MAX - meta.number);
+        match (&self.node, &self.own_ids) {
+            (Some(log), _) => log.partition(&meta.name).map_or(unused, |it| it.id()),
+            (_, Some(ids)) => lock(ids).get(&meta.number).copied().unwrap_or(unused),
+            _ if self.is_numbered => PartitionId(meta.number),
+            _ => meta.id,
         }
     }
 
@@ -79,7 +94,7 @@ impl SharedCatalog {
     }
 
     fn localize(&self, catalog: &mut Catalog) {
-        if !self.is_shared() && !self.is_numbered {
+        if !self.is_shared() && !self.is_numbered && self.own_ids.is_none() {
             return;
         }
         catalog.by_id.clear();

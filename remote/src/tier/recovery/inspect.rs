@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thalweg::Offset;
 use thalweg::detail::FileNumber;
 use thalweg::internal::segment::Run;
@@ -50,8 +50,8 @@ pub async fn read_catalog_root(store: &dyn ObjectStore) -> Result<Catalog, TierE
     load(store).await
 }
 
-/// Records of a partition that are in an object.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// A range of a partition's offsets, such as those that an object holds, or those that are lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     /// The partition's name.
     pub partition: String,

@@ -1,0 +1,408 @@
+//! A program recovers its log from a store, takes a store over, or gives one up.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use tempfile::TempDir;
+use thalweg::prefix::{Event, PrefixError, PrefixReader};
+use thalweg::{
+    AppendError, Config, Engine, Log, NamedReader, Offset, PartitionConfig, PositionError, ReadFrom, Record,
+};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::internal::tiered::Attachment;
+use thalweg_remote::store::{Failure, Folder, StoreError, StoreFuture};
+use thalweg_remote::subscriptions::Cursors;
+use thalweg_remote::tier::{Held, RecoverError};
+use thalweg_remote::{OpenError, give_up, open_or_recover, open_view, open_with, status, take_over, upload};
+
+use crate::tier::owning::copy_folder;
+use crate::tier::truth::names;
+use crate::tier::world::{asked, new_folder};
+
+/// Data directories and stores, by name.
+struct Site(TempDir);
+
+impl Site {
+    fn new() -> Site {
+        Site(new_folder())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn url(&self, store: &str) -> String {
+        format!("file://{}", self.path(store).display())
+    }
+
+    fn open_on(&self, data: &str, store: &str) -> Engine {
+        open_with(Config::small(self.path(data)), &self.url(store), asked()).unwrap()
+    }
+
+    fn open(&self, data: &str) -> Engine {
+        self.open_on(data, "store")
+    }
+
+    fn recover(&self, data: &str, shards: u16) -> Engine {
+        let config = Config::small(self.path(data)).with_shards(shards);
+        open_or_recover(config, &self.url("store"), asked()).unwrap()
+    }
+
+    /// The store fails once it has had as many requests as `left` allows.
+    fn flaky(&self, data: &str, left: &Arc<AtomicI64>) -> Attachment {
+        let attachment = Attachment::new(&self.path(data), &self.url("store"), asked()).unwrap();
+        Attachment { store: Hooked::new(attachment.store.clone(), Flaky(left.clone())), ..attachment }
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        drop(fs::remove_dir_all(self.path(to)));
+        copy_folder(&self.path(from), &self.path(to));
+    }
+
+    fn objects(&self) -> BTreeSet<String> {
+        names(&Folder::open(&self.path("store")).unwrap(), "")
+    }
+
+    /// Runs the program in `data`, which appends these records to `p`.
+    fn run(&self, data: &str, writer: &str, offsets: Range<u64>) {
+        let engine = self.open(data);
+        append(&engine, "p", writer, offsets);
+        engine.close().unwrap();
+    }
+
+    /// As `run`, but the records do not reach the store.
+    fn run_offline(&self, data: &str, writer: &str, offsets: Range<u64>) {
+        let config = Config::small(self.path(data));
+        let engine = self.flaky(data, &Arc::default()).open(|| Engine::open(config)).unwrap();
+        append(&engine, "p", writer, offsets);
+        engine.close().unwrap_err();
+    }
+}
+
+struct Flaky(Arc<AtomicI64>);
+
+impl Hook for Flaky {
+    async fn handle<T: Any + Send>(
+        &self,
+        it: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        match self.0.fetch_sub(1, Ordering::SeqCst) {
+            1.. => send.await,
+            _ => Err(it.error(Failure::Refused)),
+        }
+    }
+}
+
+fn append(log: &Log, name: &str, writer: &str, offsets: Range<u64>) {
+    let partition = log.open_or_create(name, PartitionConfig::default()).unwrap();
+    for offset in offsets {
+        assert_eq!(partition.append_blocking(writer).unwrap().base_offset, Offset(offset));
+    }
+}
+
+/// The first offset of a partition, and the writers of all its records.
+fn read(log: &Log, name: &str) -> (u64, String) {
+    let records = log.partition(name).unwrap().read(ReadFrom::Earliest).to_end().records();
+    let records: Vec<(Offset, Record)> = records.map(Result::unwrap).collect();
+    let writers = records.iter().map(|(_, it)| String::from_utf8_lossy(it.value.as_ref().unwrap()));
+    (records.first().map_or(0, |(offset, _)| offset.0), writers.collect())
+}
+
+fn held(partition: &str, offsets: Range<u64>) -> Held {
+    Held { partition: partition.to_owned(), from: Offset(offsets.start), to: Offset(offsets.end) }
+}
+
+fn is_refused(log: &Log) -> bool {
+    matches!(log.partition("p").unwrap().append_blocking("x"), Err(AppendError::NotOwner(_)))
+}
+
+#[test]
+fn a_recovery_changes_the_number_of_shards() {
+    let (site, partitions) = (Site::new(), ["a", "b", "c", "d", "e"]);
+    fs::create_dir_all(site.path("1/lost+found")).unwrap();
+    for (round, shards) in [1, 3, 1].into_iter().enumerate() {
+        for start in 0..2 {
+            let (engine, end) = (site.recover(&round.to_string(), shards), 2 * round + start);
+            assert_eq!(engine.shards(), usize::from(shards));
+            // In reverse, so that a recovery gives them other ids.
+            for name in partitions.into_iter().rev() {
+                append(&engine, name, name, end as u64..end as u64 + 1);
+                assert_eq!(read(&engine, name), (0, name.repeat(end + 1)));
+            }
+            let cursor = Cursors::in_log(&engine).unwrap().subscription("s", &engine.partition("b").unwrap());
+            assert_eq!(cursor.position().wait().unwrap().unwrap_or_default(), Offset(end as u64));
+            cursor.checkpoint(Offset(end as u64 + 1)).wait().unwrap();
+            engine.close().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_recovery_that_fails_at_any_request_ends_at_the_next_opening() {
+    let site = Site::new();
+    site.run("lost", "a", 0..3);
+    site.copy("store", "intact");
+    for requests in 0.. {
+        site.copy("intact", "store");
+        let (data, left) = (format!("data-{requests}"), Arc::new(AtomicI64::new(requests)));
+        let open = || Engine::open(Config::small(site.path(&data)));
+        let first = site.flaky(&data, &left).open_or_recover(open);
+        if first.is_ok() {
+            assert!(requests > 5);
+            break;
+        } else if !site.path(&data).exists() {
+            assert!(first.unwrap_err().to_string().contains("an injected fault"));
+            continue;
+        }
+        assert!(requests > 0, "an opening in an outage creates nothing");
+        site.flaky(&data, &left).open(open).expect_err("it has not seen the store");
+        let plain = open().unwrap();
+        assert!(plain.partition("p").is_err() || is_refused(&plain));
+        drop(plain);
+        let engine = site.open(&data);
+        append(&engine, "p", "b", 3..4);
+        assert_eq!(read(&engine, "p"), (0, "aaab".to_owned()), "after {requests} requests");
+        engine.close().unwrap();
+    }
+}
+
+#[test]
+fn a_brokers_store_is_not_recovered_by_a_program() {
+    let site = Site::new();
+    let engine = site.open("broker");
+    append(&engine, "broker/metadata", "a", 0..1);
+    engine.close().unwrap();
+    let before = site.objects();
+    let error = open_or_recover(Config::small(site.path("data")), &site.url("store"), asked()).unwrap_err();
+    assert!(error.to_string().contains("is a broker's"), "{error}");
+    assert!(!site.path("data").exists() && site.objects() == before);
+}
+
+#[test]
+fn stored_positions_go_on_only_within_the_recovered_records() {
+    let site = Site::new();
+    let (data, positions) = (site.path("data"), site.path("positions"));
+    let named = |name| NamedReader::open(&data, "p", &positions, name, ReadFrom::Earliest);
+    let of_all =
+        || PrefixReader::open_named(&data, "", &positions, "all", ReadFrom::Earliest).unwrap().to_end();
+    let read_all = |name| {
+        let mut reader = named(name).unwrap().to_end();
+        let end = reader.by_ref().last().unwrap().unwrap().end_offset();
+        reader.store(end).unwrap();
+    };
+    let engine = site.open("data");
+    append(&engine, "q", "a", 0..2);
+    append(&engine, "p", "a", 0..2);
+    engine.close().unwrap();
+    read_all("within");
+    site.run_offline("data", "a", 2..3);
+    read_all("beyond");
+    let mut reader = of_all();
+    assert!(reader.by_ref().all(|event| event.is_ok()));
+    reader.store().unwrap();
+    drop(reader);
+
+    fs::remove_dir_all(&data).unwrap();
+    let engine = site.recover("data", 2);
+    append(&engine, "p", "b", 2..5);
+    append(&engine, "q", "b", 2..3);
+    upload(&engine).unwrap();
+    engine.partition("p").unwrap().trim_local(Offset(5)).wait().unwrap();
+    let _view = open_view(&data).unwrap();
+    for _ in 0..2 {
+        assert_eq!(named("within").unwrap().position(), Offset(2));
+        assert!(matches!(named("beyond"), Err(PositionError::Mismatch { .. })));
+        let mut reader = of_all();
+        let mut events = Vec::from_iter(&mut reader);
+        assert!(
+            matches!(events.pop(), Some(Err(PrefixError::RolledBack { partition, .. })) if &*partition == "p")
+        );
+        reader.seek("p", ReadFrom::Latest).unwrap();
+        events.extend(reader);
+        assert!(matches!(&events[..], [Ok(Event::Batch { batch, .. })] if batch.base_offset() == Offset(2)));
+    }
+}
+
+#[test]
+fn the_owner_keeps_its_store_and_an_outage_changes_nothing() {
+    let (site, left) = (Site::new(), Arc::new(AtomicI64::new(i64::MAX)));
+    let engine = site.flaky("data", &left).open(|| Engine::open(Config::small(site.path("data")))).unwrap();
+    append(&engine, "p", "a", 0..1);
+    upload(&engine).unwrap();
+    let before = site.objects();
+    assert_eq!((take_over(&engine).unwrap(), site.objects()), (vec![], before));
+    left.store(0, Ordering::SeqCst);
+    take_over(&engine).unwrap_err();
+    append(&engine, "p", "a", 1..2);
+    let plain = Engine::open(Config::small(site.path("plain"))).unwrap();
+    assert!(matches!(
+        [take_over(&plain), give_up(&plain)],
+        [Err(OpenError::Refused(_)), Err(OpenError::Refused(_))]
+    ));
+}
+
+#[test]
+fn a_running_original_takes_its_store_back_and_loses_nothing_if_the_other_wrote_nothing() {
+    for other in ["copy", "recovered"] {
+        let site = Site::new();
+        let engine = site.open("data");
+        append(&engine, "z", "z", 0..1);
+        append(&engine, "p", "a", 0..2);
+        engine.close().unwrap();
+        site.copy("data", "copy");
+        let original = site.open("data");
+        let p = original.partition("p").unwrap();
+        append(&original, "p", "a", 2..4);
+        upload(&original).unwrap();
+        p.trim_local(Offset(3)).wait().unwrap();
+        append(&original, "p", "a", 4..6);
+
+        let rival = site.recover(other, 1);
+        assert_eq!(status(&rival).unwrap().is_owner, other == "recovered");
+        assert_eq!(take_over(&rival).unwrap(), []);
+        assert_eq!(read(&rival, "p"), (0, "aaaa".to_owned()));
+        upload(&original).unwrap_err();
+        assert!(is_refused(&original) && !status(&original).unwrap().is_owner);
+
+        assert_eq!(take_over(&original).unwrap(), []);
+        assert_eq!(p.append_blocking("b").unwrap().base_offset, Offset(6), "the handle still works");
+        original.close().unwrap();
+        drop(rival);
+        let rival = site.open(other);
+        assert!(is_refused(&rival));
+        assert_eq!(read(&rival, "p"), (0, "aaaa".to_owned()), "it still reads from the store");
+        let last = site.recover("last", 1);
+        assert_eq!([read(&last, "p").1, read(&last, "z").1], ["aaaaaab", "z"]);
+    }
+}
+
+#[test]
+fn only_the_records_that_differ_are_lost_also_after_a_failure_at_any_request() {
+    let site = Site::new();
+    let engine = site.open("data");
+    append(&engine, "p", "a", 0..5);
+    engine.backup(site.path("backup")).wait().unwrap();
+    engine.close().unwrap();
+    // A backup has no copy of the manifest, and this one has records that the store never got.
+    site.run_offline("data", "a", 5..8);
+    let engine = Engine::open(Config::small(site.path("data"))).unwrap();
+    engine.backup(site.path("later")).wait().unwrap();
+    drop(engine);
+    thalweg::restore(site.path("backup"), site.path("restored")).unwrap();
+    let restored = site.open("restored");
+    assert!(is_refused(&restored));
+    assert_eq!(take_over(&restored).unwrap(), []);
+    // The same values: only their times differ.
+    append(&restored, "p", "a", 5..7);
+    restored.close().unwrap();
+
+    site.copy("store", "intact");
+    for requests in (0..).step_by(3) {
+        site.copy("intact", "store");
+        let (data, left) = (format!("data-{requests}"), Arc::new(AtomicI64::new(0)));
+        thalweg::restore(site.path("later"), site.path(&data)).unwrap();
+        let engine = site.flaky(&data, &left).open(|| Engine::open(Config::small(site.path(&data)))).unwrap();
+        left.store(requests, Ordering::SeqCst);
+        if let Ok(lost) = take_over(&engine) {
+            assert_eq!(lost, [held("p", 5..8)]);
+            break;
+        }
+        assert!(is_refused(&engine));
+        drop(engine);
+        let engine = site.open(&data);
+        assert_eq!(take_over(&engine).unwrap(), [held("p", 5..8)], "after {requests} requests");
+        assert_eq!(take_over(&engine).unwrap(), []);
+        append(&engine, "p", "b", 7..8);
+        assert_eq!(read(&engine, "p"), (0, "aaaaaaab".to_owned()));
+    }
+}
+
+#[test]
+fn an_older_or_emptied_store_is_taken_with_the_records_on_disk() {
+    let site = Site::new();
+    site.run("data", "a", 0..2);
+    site.copy("store", "older");
+    site.run("data", "a", 2..6);
+    let engine = site.open("data");
+    engine.partition("p").unwrap().trim_local(Offset(4)).wait().unwrap();
+    engine.close().unwrap();
+    site.copy("older", "store");
+    let engine = site.open("data");
+    assert_eq!(take_over(&engine).unwrap(), [held("p", 0..4)]);
+    upload(&engine).unwrap();
+    engine.partition("p").unwrap().trim_local(Offset(5)).wait().unwrap();
+    engine.close().unwrap();
+
+    // An empty directory may be a missing mount, so it takes both calls.
+    fs::remove_dir_all(site.path("store")).unwrap();
+    let engine = site.open("data");
+    assert!(take_over(&engine).unwrap_err().to_string().contains("give_up"));
+    assert_eq!(give_up(&engine).unwrap(), [held("p", 4..5)]);
+    take_over(&engine).unwrap();
+    append(&engine, "p", "b", 6..7);
+    engine.close().unwrap();
+    assert_eq!(read(&site.recover("last", 1), "p"), (5, "ab".to_owned()));
+}
+
+#[test]
+fn a_new_disk_that_has_booted_offline_spares_the_earlier_log_and_moves_to_a_new_store() {
+    let site = Site::new();
+    site.run("lost", "a", 0..3);
+    site.run_offline("data", "b", 0..2);
+    let (before, engine) = (site.objects(), site.open("data"));
+    assert!(is_refused(&engine));
+    assert!(matches!(take_over(&engine), Err(OpenError::Recover(RecoverError::Unrelated(_)))));
+    assert!(is_refused(&engine));
+    assert_eq!(give_up(&engine).unwrap(), []);
+    engine.close().unwrap();
+    site.open_on("data", "second").close().unwrap();
+    assert_eq!(site.objects(), before);
+    site.copy("second", "store");
+    assert_eq!(read(&site.recover("last", 1), "p"), (0, "bb".to_owned()));
+}
+
+#[test]
+fn a_copy_that_gives_up_is_local_at_every_start_until_it_gets_a_new_store() {
+    let site = Site::new();
+    let tiered = PartitionConfig::default().with_tiered(true).with_retention_age_max_ms(Some(3_600_000));
+    let tiered = tiered.with_store_retention_bytes_max(Some(1 << 30));
+    let settings = |log: &Log, name| log.partition(name).unwrap().info().wait().unwrap().config;
+    let engine = site.open("data");
+    let p = engine.create("p", tiered).unwrap();
+    engine.create("keys", PartitionConfig::default().with_compact(true)).unwrap();
+    engine.create("local", PartitionConfig::default().with_tiered(false)).unwrap();
+    append(&engine, "p", "a", 0..4);
+    upload(&engine).unwrap();
+    p.trim(Offset(1)).wait().unwrap();
+    p.trim_local(Offset(3)).wait().unwrap();
+    let at_first = ["p", "keys", "local"].map(|name| settings(&engine, name));
+    engine.close().unwrap();
+    site.copy("data", "copy");
+
+    let (before, engine) = (site.objects(), site.open("copy"));
+    assert_eq!(give_up(&engine).unwrap(), [held("p", 1..3)]);
+    assert_eq!((give_up(&engine).unwrap(), read(&engine, "p")), (vec![], (3, "a".to_owned())));
+    append(&engine, "p", "b", 4..5);
+    engine.close().unwrap();
+    let engine = site.recover("copy", 1);
+    engine.open_or_create("p", tiered).unwrap();
+    append(&engine, "p", "b", 5..6);
+    append(&engine, "new", "b", 0..1);
+    assert!(status(&engine).is_none() && !settings(&engine, "p").tiered && !settings(&engine, "keys").tiered);
+    assert_eq!(settings(&engine, "p").retention, tiered.store_retention);
+    engine.close().unwrap();
+    assert_eq!(site.objects(), before);
+    site.run("data", "a", 4..5);
+
+    let engine = site.open_on("copy", "second");
+    assert_eq!(["p", "keys", "local"].map(|name| settings(&engine, name)), at_first);
+    engine.close().unwrap();
+    site.copy("second", "store");
+    assert_eq!(read(&site.recover("last", 1), "p"), (3, "abb".to_owned()));
+}
