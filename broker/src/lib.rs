@@ -153,7 +153,7 @@ pub mod cluster {
 /// Tiered storage, and recovery from it.
 pub mod history {
     pub use crate::recovery::{
-        Acceptance, Continued, Recovery, RecoveryError, begin_store_of_node, bring_metadata_home,
+        Acceptance, Continued, Recovery, RecoveryError, begin_store_of_node, bring_metadata_home, drill,
         heal_metadata, recover,
     };
     pub use crate::tiering::{Places, check_closed, copy, has_stateless_broker};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use thalweg::Log;
 use thalweg_cluster::node::{NodeError, mark_recovered};
 use thalweg_remote::internal::tier::{
-    CorruptObject, OWNER_CHECK_INTERVAL, TierExt, read_catalog_root, verify_partition,
+    CorruptObject, OWNER_CHECK_INTERVAL, TierExt, read_catalog_root, rehearse, verify_partition,
 };
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::ObjectStore;
@@ -108,10 +108,30 @@ pub(super) async fn take_over(
     progress: impl FnMut(u64, u64),
 ) -> Result<Recovered, RecoveryError> {
     // Before the fencing: an owner that still runs may have the only intact copy.
-    if let Some(lost) = verify_partition(&**store, PARTITION).await.map_err(RecoverError::from)? {
-        return Err(RecoveryError::MetadataLost(lost));
-    }
+    verify_metadata(&**store).await?;
     Ok(tier::recover(log, store.clone(), copy.clone(), progress).await?)
+}
+
+async fn verify_metadata(store: &dyn ObjectStore) -> Result<(), RecoveryError> {
+    let lost = verify_partition(store, PARTITION).await.map_err(RecoverError::from)?;
+    lost.map_or(Ok(()), |lost| Err(RecoveryError::MetadataLost(lost)))
+}
+
+/// The steps of [`recover`] that write nothing to the store. The directory can be read, but no broker starts
+/// on it.
+///
+/// # Errors
+/// [`RecoveryError`].
+pub async fn drill(
+    log: &Log,
+    data_dir: &Path,
+    store: Arc<dyn ObjectStore>,
+    progress: impl FnMut(u64, u64),
+) -> Result<Recovery, RecoveryError> {
+    let copy = tiering::copy(data_dir)?;
+    copy.create(UNFINISHED_RECOVERY, Bytes::new()).await.map_err(|error| HistoryError::Tier(error.into()))?;
+    verify_metadata(&*store).await?;
+    Ok(Recovery { recovered: rehearse(log, store, copy, progress).await?, ..Recovery::default() })
 }
 
 /// The part of [`recover`] that follows [`tier::recover`], for a caller that has run that itself.

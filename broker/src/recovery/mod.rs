@@ -26,7 +26,7 @@ mod scan;
 
 pub use accept::{Acceptance, Continued};
 pub(crate) use applied::Applied;
-pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
+pub use bucket::{Recovery, RecoveryError, bring_metadata_home, drill, recover};
 pub(crate) use defaults::{STATED, StatedDefaults};
 pub(crate) use fencing::fence_after_restore;
 pub use heal::heal_metadata;

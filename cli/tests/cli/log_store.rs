@@ -2,7 +2,12 @@
 
 use serde_json::json;
 
-use crate::home::Home;
+use crate::home::{Home, Ran};
+
+fn without_settings(home: &Home, args: &str) -> Ran {
+    let mut command = home.command(args.split(' '));
+    command.env_remove("THALWEG_DATA_DIR").env_remove("THALWEG_CONFIG").output().unwrap().into()
+}
 
 fn tiered() -> Home {
     let home = Home::new();
@@ -35,7 +40,7 @@ fn a_new_partition_is_tiered_unless_it_opts_out_and_survives_a_recovery_with_its
     home.run(&format!("log import imported {}", home.write("lines", "y\n"))).succeeds();
     home.run("log read p --subscription billing --max 2").succeeds();
     std::fs::remove_dir_all(home.path("data")).unwrap();
-    home.run(&format!("recover --from file://{}", home.path("bucket").display())).succeeds();
+    home.run(&format!("recover --yes --from file://{}", home.path("bucket").display())).succeeds();
     for (name, records) in [("empty", ""), ("appended", "x\n"), ("imported", "y\n")] {
         assert_eq!(home.run(&format!("log read {name}")).quiet(), records);
     }
@@ -60,7 +65,7 @@ fn the_commands_that_change_the_store_record_it() {
     home.run(&format!("tier begin --to {url}")).succeeds();
     assert_eq!(home.run("log append p d").quiet(), "3\n");
     std::fs::remove_dir_all(home.path("data")).unwrap();
-    home.run(&format!("recover --from {url}")).succeeds();
+    home.run(&format!("recover --from {url} --yes")).succeeds();
     home.run(&format!("tier accept --from {url} --yes")).succeeds();
     let info = home.run("log trim p --before 2 --json").json().remove(0);
     assert_eq!([&info["log_start"], &info["flushed"]], [2, 4]);
@@ -97,4 +102,49 @@ fn a_series_of_commands_gets_its_partition_compacted() {
     }
     let read = home.run("log read p");
     assert!(read.quiet().lines().count() <= 4 && read.quiet().ends_with("11\n"), "{read:?}");
+}
+
+#[test]
+fn recover_asks_first_and_a_drill_takes_nothing() {
+    let home = tiered();
+    home.run("recover --from bucket --data-dir new").fails(1, &["--drill", "--yes", "its last upload, at"]);
+    assert!(!home.path("new").exists());
+    let status = home.run("tier status --from bucket --json").json();
+    let report = home.run("recover --from bucket --data-dir drill --drill --json").json().remove(0);
+    assert_eq!([&report["partitions"], &report["offsets"]], [1, 3]);
+    home.run("log append p x --data-dir drill").fails(1, &["does not own"]);
+    assert_eq!(home.run("tier status --from bucket --json").json(), status);
+    home.run("log create first").quiet();
+    assert_eq!(home.run("log append p d").quiet(), "3\n");
+    assert_eq!(home.run("log read p --data-dir drill").quiet(), "a\nb\nc\n");
+}
+
+#[test]
+fn recover_follows_a_refused_start_and_the_previous_owner_can_undo_it() {
+    let home = tiered();
+    std::fs::create_dir_all(home.path("volume/lost+found")).unwrap();
+    home.run("log create p --store bucket --data-dir refused").fails(1, &["recover"]);
+    home.run("recover --from bucket --yes").fails(1, &["is not empty"]);
+    for data in ["refused", "volume"] {
+        let report = home.run(&format!("recover --from bucket --data-dir {data} --yes --json")).json();
+        assert_eq!([&report[0]["partitions"], &report[0]["offsets"]], [1, 3]);
+        assert_eq!(home.run(&format!("log read p --data-dir {data}")).quiet(), "a\nb\nc\n");
+    }
+    without_settings(&home, "recover --from bucket --data-dir small --yes").succeeds();
+    let files = std::fs::read_dir(home.path("small/shard-0")).unwrap();
+    assert!(files.map(|it| it.unwrap().metadata().unwrap().len()).sum::<u64>() < 8 << 20);
+    home.run("log append p d").fails(1, &["does not own"]);
+    assert_eq!(home.run("tier accept --from bucket --yes --json").json()[0]["lost"], json!([]));
+    assert_eq!(home.run("log append p d").quiet(), "3\n");
+}
+
+#[test]
+fn a_subscription_reads_the_store_and_an_archive_lists_what_it_holds() {
+    let home = tiered();
+    home.run("log configure p --retention-age 1h").succeeds();
+    home.run("log trim p --before 2 --local").quiet();
+    assert_eq!(home.run("log read p --subscription audit").quiet(), "a\nb\nc\n");
+    std::fs::remove_dir_all(home.path("data")).unwrap();
+    let listed = without_settings(&home, "log list --store bucket");
+    assert!(listed.quiet().contains("30days") && !listed.quiet().contains(" 0 B"), "{listed:?}");
 }

@@ -70,7 +70,7 @@ fn lose_the_disk(mut broker: Served, last_step: impl FnOnce(&Home)) -> Home {
     last_step(&broker.home);
     let home = home();
     fs::rename(broker.home.path("bucket"), home.path("bucket")).unwrap();
-    home.run(&format!("recover --from {BUCKET}")).succeeds();
+    home.run(&format!("recover --from {BUCKET} --yes")).succeeds();
     home
 }
 

@@ -137,7 +137,7 @@ fn a_lost_log_is_recovered_and_the_old_log_is_fenced() {
     let home = with_store();
     let from = url(&home);
     home.run(&format!("recover {from}")).fails(1, &["data is not empty", "new --data-dir"]);
-    let recovered = home.run(&format!("recover {from} --data-dir new --json")).json().remove(0);
+    let recovered = home.run(&format!("recover --yes {from} --data-dir new --json")).json().remove(0);
     assert_eq!((&recovered["partitions"], &recovered["offsets"]), (&json!(2), &json!(90)), "{recovered}");
     home.run("verify --data-dir new").quiet();
     let appended = home.run("log append a --data-dir new next");
@@ -233,7 +233,7 @@ fn a_store_without_a_manifest_is_refused_and_nothing_is_made() {
     fs::create_dir(home.path("store")).unwrap();
     home.run(&format!("recover {from}")).fails(1, &["no tiered log was found"]);
     assert!(!home.path("data").exists());
-    home.run("tier status --from bucket").fails(1, &["must begin with memory:, file:///path"]);
+    home.run("tier status --from bucket:").fails(1, &["the path of a directory, or begin with"]);
 }
 
 #[test]

@@ -221,7 +221,7 @@ class Operated(Cluster):
         # The size of the WAL files is fixed when a directory is created.
         config = self.folder / "recover.toml"
         config.write_text("[engine]\nshards = 1\n[engine.wal]\nfile_bytes = 8388608\n")
-        self.run("recover", "--from", self.store, f"--config={config}", f"--data-dir={self.data(1)}")
+        self.run("recover", "-y", "--from", self.store, f"--config={config}", f"--data-dir={self.data(1)}")
 
     def check_goes_on(self, *topics):
         """Ends every test of recovery, repair or migration: write, restart, write, kill -9, read.

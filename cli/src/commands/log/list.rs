@@ -14,7 +14,8 @@ use crate::terminal::output::{Out, remark, size, table};
 
 /// Lists the partitions by name. If a shard cannot be read, lists those of the others, and then fails.
 pub(crate) fn run(global: &Global, args: &ArchiveArgs) -> anyhow::Result<ExitCode> {
-    let (found, failure) = match args.open(global)? {
+    let archive = args.open(global)?;
+    let (found, failure) = match &archive {
         Some(archive) => (archive.partitions()?, None),
         None => open::view(global, |view| view.readable_partitions())?,
     };
@@ -24,12 +25,20 @@ pub(crate) fn run(global: &Global, args: &ArchiveArgs) -> anyhow::Result<ExitCod
     } else if found.is_empty() && failure.is_none() {
         remark(format_args!("no partitions yet; create one with `thalweg log create NAME`"));
     } else {
-        let rows: Vec<_> = found.iter().map(row).collect();
+        let rows: Vec<_> = found.iter().map(if archive.is_some() { stored_row } else { row }).collect();
         let heads = ["NAME", "ID", "LOG START", "FLUSHED END", "BYTES", "SEGMENTS", "KEEPS"];
         table(&mut out, heads, &rows)?;
     }
     out.flush()?;
     failure.map_or(Ok(ExitCode::SUCCESS), |error| Err(error).context("the list is incomplete"))
+}
+
+/// An archive has no disk, so it shows the bytes and the retention of the store.
+fn stored_row(info: &PartitionInfo) -> [String; 7] {
+    let mut stored = info.clone();
+    stored.bytes = info.store_bytes;
+    stored.config.retention = info.config.store_retention;
+    row(&stored)
 }
 
 fn row(info: &PartitionInfo) -> [String; 7] {

@@ -15,7 +15,7 @@ use thalweg_remote::modes::{ObjectLog, ObjectLogConfig};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{Held, RecoverError};
 
-use super::owner::{broker_config, record_store};
+use super::owner::{attachment, broker_config, is_program};
 use super::store::{FromArgs, explain, runtime};
 use crate::global::Global;
 use crate::open;
@@ -30,7 +30,8 @@ const UNCHANGED: &str = "nothing was changed";
 #[command(
     after_help = "Use this when a start is refused because the data directory or the object store is an \
                   older copy, and the newer one is lost. It names the loss, and keeps local topics. For a \
-                  cluster's store, stop all nodes and run it on each."
+                  cluster's store, stop all nodes and run it on each. A program's directory takes its store \
+                  over, even from an owner that still runs."
 )]
 pub(crate) struct AcceptArgs {
     #[command(flatten)]
@@ -50,10 +51,26 @@ pub(super) fn run(global: &Global, args: &AcceptArgs) -> anyhow::Result<ExitCode
     let (runtime, store, config) = (runtime()?, args.from.open()?, broker_config(global)?);
     let (data_dir, is_node) = (config.data_dir.clone(), is_node(&config.data_dir));
     let engine = open::open_existing(config.clone())?;
-    let owner = runtime.block_on(read_catalog_root(&*store)).map_err(explain)?.owner;
-    if !is_node && owner != engine.log().identity() && runtime.block_on(has_object_log(&*store))? {
+    let root = runtime.block_on(read_catalog_root(&*store)).map_err(explain)?;
+    if !is_node && root.owner != engine.log().identity() && runtime.block_on(has_object_log(&*store))? {
         engine.close()?;
         return report(global, &accept_object_log(args, store, config)?);
+    } else if is_program(&engine, &data_dir) {
+        if root.number == 0 {
+            return Err(explain_refusal(RecoverError::Nothing(store.url().to_owned()).into()));
+        }
+        let attachment = attachment(&data_dir, &args.from.from, store)?;
+        attachment.take(&engine, |plan| {
+            if plan.is_directory_older() {
+                remark(format_args!(
+                    "another directory has used the store: what it has not uploaded is lost"
+                ));
+            }
+            confirm(args, plan.lost())
+        })?;
+        let lost = attachment.take_loss()?;
+        engine.close()?;
+        return report(global, &JsonReport { lost, continued: Vec::new() });
     }
     heal_metadata(&engine, &data_dir)?;
     let plan = runtime.block_on(Acceptance::plan(&engine, &data_dir, store)).map_err(explain_refusal)?;
@@ -65,17 +82,20 @@ pub(super) fn run(global: &Global, args: &AcceptArgs) -> anyhow::Result<ExitCode
         remark(format_args!("the store is an older copy: {modes} topics lose the records written since"));
     }
     let lost = plan.lost.clone();
-    for Held { partition, from, to } in &lost {
-        remark(format_args!("{partition}: the records from offset {from} until before {to} are lost"));
-    }
-    args.consent.require("Go on with this directory and this store?", UNCHANGED)?;
+    confirm(args, &lost)?;
     let continued = runtime.block_on(plan.apply())?;
-    record_store(&engine, &data_dir, &args.from.from)?;
     engine.close()?;
     if is_node {
         remark(format_args!("run this on every node, and then start them all with this store.url"));
     }
     report(global, &JsonReport { lost, continued })
+}
+
+fn confirm(args: &AcceptArgs, lost: &[Held]) -> anyhow::Result<()> {
+    for Held { partition, from, to } in lost {
+        remark(format_args!("{partition}: the records from offset {from} until before {to} are lost"));
+    }
+    args.consent.require("Go on with this directory and this store?", UNCHANGED)
 }
 
 fn explain_refusal(error: RecoveryError) -> anyhow::Error {

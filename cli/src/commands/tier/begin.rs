@@ -6,14 +6,16 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use serde::Serialize;
+use thalweg::Engine;
 use thalweg_broker::history::{begin_store_of_node, has_stateless_broker};
 use thalweg_cluster::node::is_node;
 use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::tier::catalog::Catalog;
 use thalweg_remote::internal::tier::read_catalog_root;
-use thalweg_remote::tier::{Tier, TierConfig, TierStatus};
+use thalweg_remote::tier::{Held, Tier, TierConfig, TierStatus};
 
-use super::owner::{copy_in, record_store};
-use super::store::{explain, open_retrying, runtime};
+use super::owner::{attachment, copy_in, is_program};
+use super::store::{explain, explain_opening, open_retrying, runtime};
 use super::watch::watched;
 use crate::global::Global;
 use crate::open;
@@ -29,7 +31,7 @@ use crate::terminal::progress::{Progress, ProgressKind, Unit};
                   cluster, stop all nodes and run it on each."
 )]
 pub(crate) struct BeginArgs {
-    /// The new, empty object store: file:///path, s3://bucket/prefix, gs://bucket/prefix or
+    /// The new, empty object store: a directory, s3://bucket/prefix, gs://bucket/prefix or
     /// azblob://container/prefix
     #[arg(long, value_name = "URL")]
     to: String,
@@ -60,31 +62,27 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
         return Err(anyhow!("{} belongs to a stateless broker", store.url())).hint("give a new prefix");
     }
     let engine = open::open_existing(config)?;
-    let copy = copy_in(&data_dir)?;
-    let before = runtime.block_on(read_catalog_root(&*copy)).map_err(explain)?;
-    let mut left_behind = BTreeMap::new();
-    for kept in before.partitions.values() {
-        let known = engine.partition(&kept.meta.name).ok().and_then(|found| found.describe().wait());
-        // Other nodes have the partitions that this one lacks.
-        if is_node && known.is_none() {
-            continue;
-        }
-        let first = known.map_or(kept.end(), |info| info.local_start);
-        let (from, to) = (kept.meta.start, first.min(kept.end()));
-        if from < to {
-            left_behind.insert(kept.meta.name.clone(), to.0 - from.0);
-        }
-    }
-    thalweg_broker::history::heal_metadata(&engine, &data_dir)?;
-    let tier = if is_node {
-        drop(copy);
-        runtime.block_on(begin_store_of_node(&engine, &data_dir, store))?
-    } else {
-        // This comes first, because the command cannot be repeated after the takeover.
+    let mut left_behind = BTreeMap::<String, u64>::new();
+    let tier = if is_program(&engine, &data_dir) {
+        let attachment = attachment(&data_dir, &args.to, store.clone())?;
         Positions::forget(&data_dir)?;
-        Tier::start(engine.log(), store, copy, TierConfig::default(), true)?
+        attachment.take(&engine, |_| Ok(())).map_err(explain_opening)?;
+        for Held { partition, from, to } in attachment.take_loss()? {
+            *left_behind.entry(partition).or_default() += to.0 - from.0;
+        }
+        Tier::start(engine.log(), store, copy_in(&data_dir)?, TierConfig::default(), false)?
+    } else {
+        let before = runtime.block_on(read_catalog_root(&*copy_in(&data_dir)?)).map_err(explain)?;
+        left_behind = only_in_store(&engine, &before, is_node);
+        thalweg_broker::history::heal_metadata(&engine, &data_dir)?;
+        if is_node {
+            runtime.block_on(begin_store_of_node(&engine, &data_dir, store))?
+        } else {
+            // This comes first, because the command cannot be repeated after the takeover.
+            Positions::forget(&data_dir)?;
+            Tier::start(engine.log(), store, copy_in(&data_dir)?, TierConfig::default(), true)?
+        }
     };
-    record_store(&engine, &data_dir, &args.to)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {
         progress.show(status.uploaded_bytes, || format!("{} objects uploaded", status.uploaded_objects));
@@ -100,6 +98,24 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
         remark(format_args!("run this on every node, and then start them all with the new store.url"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// How many offsets of each of a broker's partitions have left the disk.
+fn only_in_store(engine: &Engine, before: &Catalog, is_node: bool) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for kept in before.partitions.values() {
+        let known = engine.partition(&kept.meta.name).ok().and_then(|found| found.describe().wait());
+        // Other nodes have the partitions that this one lacks.
+        if is_node && known.is_none() {
+            continue;
+        }
+        let first = known.map_or(kept.end(), |info| info.local_start);
+        let (from, to) = (kept.meta.start, first.min(kept.end()));
+        if from < to {
+            counts.insert(kept.meta.name.clone(), to.0 - from.0);
+        }
+    }
+    counts
 }
 
 fn report(global: &Global, report: &JsonReport) -> std::io::Result<()> {

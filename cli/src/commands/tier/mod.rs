@@ -14,8 +14,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub(crate) use self::owner::{broker_config, record_store};
-pub(crate) use self::store::{FromArgs, advice, catalog, explain, open, runtime};
+pub(crate) use self::owner::{attachment, broker_config};
+pub(crate) use self::store::{FromArgs, advice, catalog, explain, explain_opening, open, runtime};
 use crate::global::Global;
 
 /// The commands under `thalweg tier`.

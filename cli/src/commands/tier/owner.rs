@@ -9,7 +9,9 @@ use thalweg::{Config, Engine};
 use thalweg_broker::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
 use thalweg_cluster::node::{METADATA_NAME, is_node};
 use thalweg_remote::internal::tier::catalog::Catalog;
+use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::TierConfig;
 
 use crate::global::Global;
 use crate::open;
@@ -20,12 +22,18 @@ pub(crate) fn copy_in(data_dir: &Path) -> anyhow::Result<Arc<dyn ObjectStore>> {
     Ok(thalweg_broker::history::copy(data_dir)?)
 }
 
-/// Records the store that a program's data directory uses from now on. A broker's is in its settings.
-pub(crate) fn record_store(engine: &Engine, data_dir: &Path, url: &str) -> anyhow::Result<()> {
-    if engine.partition(METADATA_NAME).is_err() && !is_node(data_dir) {
-        thalweg_remote::internal::tiered::record_store(data_dir, url)?;
-    }
-    Ok(())
+/// Whether the directory is a program's, which records its store. A broker's store is in its settings.
+pub(super) fn is_program(engine: &Engine, data_dir: &Path) -> bool {
+    engine.partition(METADATA_NAME).is_err() && !is_node(data_dir)
+}
+
+/// A program's directory with the store that the command has opened at `url`.
+pub(crate) fn attachment(
+    data_dir: &Path,
+    url: &str,
+    store: Arc<dyn ObjectStore>,
+) -> anyhow::Result<Attachment> {
+    Ok(Attachment { store, ..Attachment::new(data_dir, url, TierConfig::default())? })
 }
 
 /// The engine's settings, with room for a broker's topics: they have longer names and larger batches.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use thalweg_remote::OpenError;
 use thalweg_remote::internal::store::folder_of;
 use thalweg_remote::internal::tier::catalog::Catalog;
 use thalweg_remote::internal::tier::read_catalog_root;
+use thalweg_remote::internal::tiered::absolute_url;
 use thalweg_remote::store::{self, Failure, ObjectStore, RetryConfig, RetryingStore, StoreOptions};
-use thalweg_remote::tier::TierError;
+use thalweg_remote::tier::{StartError, TierError};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::terminal::errors::{Hint, WithHint};
@@ -19,7 +21,7 @@ const DEADLINE_MS: u64 = 45_000;
 /// The object store that a command reads.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FromArgs {
-    /// The object store: file:///path, s3://bucket/prefix, gs://bucket/prefix or azblob://container/prefix
+    /// The object store: a directory, s3://bucket/prefix, gs://bucket/prefix or azblob://container/prefix
     #[arg(long, value_name = "URL")]
     pub from: String,
 }
@@ -36,7 +38,8 @@ impl FromArgs {
         let store = self.open()?;
         let read = |store: &dyn ObjectStore| runtime.block_on(read_catalog_root(store)).map_err(explain);
         let root = read(&*store)?;
-        let (path, query) = self.from.split_at(self.from.find('?').unwrap_or(self.from.len()));
+        let url = absolute_url(&self.from)?;
+        let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
         for folder in ["stateless", "diskless"] {
             let listed = runtime.block_on(store.list(&format!("{folder}/"), "", 1));
             if listed.map_err(|error| explain(error.into()))?.is_empty() {
@@ -59,7 +62,7 @@ impl FromArgs {
 /// Opens a store, and retries its failed requests until `DEADLINE_MS`.
 pub(super) fn open_retrying(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let config = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
-    Ok(Arc::new(RetryingStore::new(open(url)?, config)?))
+    Ok(Arc::new(RetryingStore::new(open(&absolute_url(url)?)?, config)?))
 }
 
 /// Opens a store without retries. A local folder must exist, so that a mistyped path creates no new store.
@@ -98,6 +101,14 @@ pub(crate) fn explain(error: TierError) -> anyhow::Error {
         _ => return anyhow!(error),
     };
     anyhow!(error).context(Hint(hint.to_owned()))
+}
+
+/// As [`explain`], for a program's directory.
+pub(crate) fn explain_opening(error: OpenError) -> anyhow::Error {
+    match error {
+        OpenError::Start(StartError::Tier(error)) => explain(error),
+        other => anyhow!(other),
+    }
 }
 
 /// The hint for each kind of failure.
