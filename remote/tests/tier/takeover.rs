@@ -324,6 +324,21 @@ fn only_the_records_that_differ_are_lost_also_after_a_failure_at_any_request() {
 }
 
 #[test]
+fn a_trim_that_the_store_lacks_is_no_loss_and_survives_a_takeover() {
+    let site = Site::new();
+    site.run("data", "a", 0..3);
+    site.copy("data", "taking");
+    site.copy("data", "leaving");
+    site.run("data", "b", 3..5);
+    let [taking, leaving] = ["taking", "leaving"].map(|name| site.open(name));
+    for engine in [&taking, &leaving] {
+        engine.partition("p").unwrap().trim(Offset(2)).wait().unwrap();
+    }
+    assert_eq!((give_up(&leaving).unwrap(), take_over(&taking).unwrap()), (vec![], vec![]));
+    assert_eq!(read(&taking, "p"), (2, "abb".to_owned()));
+}
+
+#[test]
 fn an_older_or_emptied_store_is_taken_with_the_records_on_disk() {
     let site = Site::new();
     site.run("data", "a", 0..2);

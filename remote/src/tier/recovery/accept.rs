@@ -5,14 +5,16 @@
 //! the store's count. The manifest changes after the directory, and the start is recorded last, so the log is
 //! refused until then, and the steps can be repeated after a crash.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, RwLockReadGuard};
 
 use futures_util::{StreamExt, stream};
 use thalweg::internal::record::cut_before;
 use thalweg::internal::{LogExt, PartitionExt, RemoteFrom};
-use thalweg::{BatchView, ControlError, FetchOptions, Log, Offset, Partition, PartitionInfo, Retention};
+use thalweg::{
+    BatchView, ControlError, FetchOptions, Log, Offset, Partition, PartitionId, PartitionInfo, Retention,
+};
 
 use super::inspect::Held;
 use crate::store::ObjectStore;
@@ -69,6 +71,8 @@ pub struct Acceptance {
     pub(super) manifest: ManifestLog,
     /// The directory's copy of the manifest.
     known: Catalog,
+    /// The directory's trims that the store may lack. Trimmed records are no loss.
+    trims: BTreeMap<PartitionId, Offset>,
     /// Whether the store may be empty, or have another owner, which may still run.
     is_takeover: bool,
     is_directory_older: bool,
@@ -136,6 +140,7 @@ impl Acceptance {
             starts,
             manifest,
             known,
+            trims: log.pending_trims().await,
             is_takeover,
             lost: Vec::new(),
             changes: Vec::new(),
@@ -236,19 +241,24 @@ impl Acceptance {
             return Ok(());
         }
         let (known_start, known_end) = own.map_or_else(Default::default, |it| (it.meta.start, it.end()));
+        let trimmed = self.trims.get(&info.id).copied().unwrap_or_default();
+        // A partition that is created again forgets its trim. Later offsets may be the other side's records.
+        let start = meta.start.max(trimmed.min(known_end).min(end));
+        let replacement =
+            || PartitionEntry { meta: TieredPartition { start, ..meta.clone() }, runs: entry.runs.clone() };
         let unproven = known_end.max(info.local_start)..end.min(info.log_end);
         if let Some(from) = self.first_difference(index, meta, (&partition, &info), unproven.clone()).await? {
             self.lose(&meta.name, from, info.log_end);
-            self.replaced.push(entry.clone());
+            self.replaced.push(replacement());
         } else if info.log_end < end {
             // The store no longer has these offsets, and may have had other records there.
             self.lose(&meta.name, unproven.start, unproven.end.min(meta.start));
-            self.replaced.push(entry.clone());
+            self.replaced.push(replacement());
         } else {
             // Trimmed records stay trimmed. A log has no holes, so it starts after any that the store lacks.
             let kept_start = meta.start.max(known_start);
             let start = if info.local_start > end { info.local_start } else { kept_start };
-            self.lose(&meta.name, kept_start, start);
+            self.lose(&meta.name, kept_start.max(trimmed), start);
             let moved = TieredPartition { id: info.id, start, ..meta.clone() };
             let has_later_cursors = self.is_directory_older && !meta.cursors.is_empty();
             self.changes.extend((moved != *meta || has_later_cursors).then_some(Change::Partition(moved)));
@@ -326,8 +336,9 @@ impl Acceptance {
                 continue;
             }
             let Some(info) = partition.describe().await else { continue };
+            let trimmed = self.trims.get(&info.id).copied().unwrap_or_default();
             if let Some(meta) = self.known.of_id(info.id).map(|it| it.meta.clone()) {
-                self.lose(&meta.name, meta.start, info.local_start);
+                self.lose(&meta.name, meta.start.max(trimmed), info.local_start);
                 let start = meta.start.max(info.local_start);
                 // The cursors would lie beyond the end of an entry without runs.
                 let cursors = Default::default();
@@ -335,7 +346,7 @@ impl Acceptance {
                 number += 1;
             } else if self.is_takeover && self.known.number == 0 && info.config.tiered {
                 // A backup does not know where its partitions began in the store.
-                self.lose(&info.name, Offset(0), info.local_start);
+                self.lose(&info.name, trimmed, info.local_start);
             }
         }
     }
