@@ -88,6 +88,14 @@ pub fn inode_and_birth(path: &Path) -> io::Result<(u64, Option<u128>)> {
     Ok((found.ino(), born.map(|born| born.as_nanos()).filter(|born_ns| *born_ns > 0)))
 }
 
+/// The numbers of a file's device and inode. They hold only until its file system is mounted again.
+///
+/// # Errors
+/// The error of `statx`.
+pub fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|found| (found.dev(), found.ino()))
+}
+
 /// A random number other than 0, to tell copies of a directory apart.
 #[must_use]
 pub fn random_id() -> u64 {

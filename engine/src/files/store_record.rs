@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use thalweg_io::small_file;
-use thalweg_io::staging::inode_and_birth;
+use thalweg_io::staging::{device_and_inode, inode_and_birth};
 
 /// The file's name.
 pub const STORE_NAME: &str = "STORE";
@@ -41,6 +41,16 @@ fn is_same_folder(recorded: &str, (inode, born_ns): (u64, Option<u128>)) -> bool
         && fields.next().zip(born_ns).is_none_or(|(recorded, born_ns)| recorded == born_ns.to_string())
 }
 
+/// Release 0.2.0 let a directory replace its original at the recorded path. That is safe if the store is a
+/// directory on the same file system: an original on another machine then has a store of its own.
+fn has_moved_with_store(data_dir: &Path, url: &str, recorded_path: Option<&str>) -> bool {
+    let find = |path: Option<&str>| device_and_inode(Path::new(path?)).ok();
+    let (Ok(own), Some(store)) = (device_and_inode(data_dir), find(url.strip_prefix("file://"))) else {
+        return false;
+    };
+    find(recorded_path) == Some(own) && own.0 == store.0
+}
+
 impl StoreRecord {
     /// None if the directory has no store.
     ///
@@ -58,6 +68,7 @@ impl StoreRecord {
             Some(("displaced", recorded)) if is_this(recorded, ANCHOR)? => StoreRole::Displaced,
             // Release 0.2.0 wrote this line.
             Some(("inode", recorded)) if is_this(recorded, ".")? => StoreRole::Owner,
+            Some(("inode", _)) if has_moved_with_store(data_dir, &url, lines.next()) => StoreRole::Owner,
             _ => StoreRole::Copy,
         };
         Ok(Some(StoreRecord { url, role }))

@@ -165,9 +165,14 @@ fn a_directory_of_release_0_2_0_keeps_its_store() {
     let (root, data) = (dir.path(), dir.path().join("data"));
     used(root).close().unwrap();
     let old = format!("{}\ninode={}\n{}", url(root), data.metadata().unwrap().ino(), data.display());
+    fs::write(data.join("STORE"), &old).unwrap();
+    assert_owner(opened(root));
     fs::write(data.join("STORE"), old).unwrap();
     cp("-a", &data, &root.join("copy"));
     assert_not_owner(&open_at(&root.join("copy"), &url(root)));
+    // It is unpacked at its path again, beside its store.
+    fs::remove_dir_all(&data).unwrap();
+    cp("-a", &root.join("copy"), &data);
     assert_owner(opened(root));
     assert!(fs::read_to_string(data.join("STORE")).unwrap().contains("\nowner="));
     // Before that release, a program started its own tier, and nothing recorded the store.

@@ -4,12 +4,12 @@
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use thalweg_io::mutex::lock;
+use thalweg_io::staging::device_and_inode;
 
 use super::super::{Created, ObjectInfo};
 use super::{Folder, Objects};
@@ -43,7 +43,7 @@ impl Mount {
 
     /// None if there is nothing to read yet.
     fn current(&self, writes: bool) -> io::Result<Option<Arc<dyn Objects>>> {
-        let identify = || self.root.metadata().map(|it| (it.dev(), it.ino()));
+        let identify = || device_and_inode(&self.root);
         let (found, mut state) = (identify(), lock(&self.state));
         match state.opened.as_ref().filter(|it| found.as_ref().ok() == Some(&it.device_and_inode)) {
             Some(opened) if opened.is_writable || !writes => return Ok(Some(opened.objects.clone())),
