@@ -18,6 +18,6 @@ pub use crate::mailbox::progress::ShardProgress;
 pub use crate::mailbox::watermarks::Watermarks;
 pub use crate::mailbox::write::{ReplicaInfo, WriteResult};
 pub use crate::metrics::{DiskStats, Latency};
-pub use crate::record::{BatchHeader, BatchKind};
+pub use crate::record::{BatchHeader, BatchKind, Codec, Packing};
 pub use crate::recovery::recover::{RecoverError, RecoveryReport};
 pub use crate::wire::Malformed;

@@ -82,9 +82,9 @@ pub mod probe {
 
 pub mod record {
     pub use crate::record::{
-        AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, MarkerEffect, Oldest, Record,
-        RecordRefs, RunTimes, Spread, TimeRange, check_batch, cut_before, encoded_len_max, is_ahead,
-        write_record,
+        AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, Codec, Header, MarkerEffect, Oldest, Packer,
+        Packing, Record, RecordRefs, RunTimes, Spread, TimeRange, UNPACKED_BYTES_MAX, check_batch,
+        cut_before, encoded_len_max, is_ahead, stored_codec, unpack, write_record,
     };
 }
 

@@ -182,6 +182,7 @@ impl Indexed {
             max_timestamp_ms: nth as i64,
             spread: Default::default(),
             behind_s: 0,
+            expansion: 0,
             bytes: 4096,
             batches: 1,
         };

@@ -24,15 +24,24 @@ pub struct Copied(Vec<u8>);
 
 impl Copied {
     pub(crate) fn of(bytes: &[u8]) -> Copied {
-        let len = bytes.len();
-        let mut copy = if POOLED_BYTES.contains(&len) {
+        let mut copy = Copied::allocate(bytes.len());
+        stretches(bytes).for_each(|stretch| copy.extend_from_slice(stretch));
+        Copied(copy)
+    }
+
+    pub(crate) fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Copied, E> {
+        let mut copy = Copied(Copied::allocate(len));
+        copy.0.resize(len, 0);
+        fill(&mut copy.0).map(|()| copy)
+    }
+
+    fn allocate(len: usize) -> Vec<u8> {
+        if POOLED_BYTES.contains(&len) {
             let used = POOL.take(len, len + len / WASTED_ONE_IN);
             used.unwrap_or_else(|| Vec::with_capacity(len.next_multiple_of(BLOCK)))
         } else {
             Vec::with_capacity(len)
-        };
-        stretches(bytes).for_each(|stretch| copy.extend_from_slice(stretch));
-        Copied(copy)
+        }
     }
 }
 

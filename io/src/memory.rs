@@ -331,6 +331,14 @@ impl View {
         View::Copy { bytes: Arc::new(Copied::of(bytes)), start: 0, end: bytes.len() }
     }
 
+    /// A view of `len` bytes that `fill` writes, in the same memory as that of [`copy_of`](Self::copy_of).
+    ///
+    /// # Errors
+    /// That of `fill`.
+    pub fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<View, E> {
+        Ok(View::Copy { bytes: Arc::new(Copied::filled(len, fill)?), start: 0, end: len })
+    }
+
     /// A part of this view.
     ///
     /// # Panics

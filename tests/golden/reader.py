@@ -11,6 +11,7 @@ import sys
 
 from fields import BLOCK, Damage, Fields, check, crc32c, padded, settings, show, text
 from manifest import manifest, superblock
+from units import unpack
 
 
 def control(partition, body):
@@ -68,14 +69,15 @@ def batch(data, at):
     """Shows the batch at `at`; returns its place's end, checksum and header."""
     fields = Fields(data[at : at + 64])
     crc, length, partition, epoch, base, span, count, base_ms, max_ms, kind = fields.numbers("IIIIQIIqqB")
-    fields.reserved(13)
+    codec, unpacked_len, oldest_batch = packing = fields.numbers("BIq")
+    check(kind == 3 or not any(packing), "reserved bytes are not zero")
     spread = fields.number("H")
     check(length >= 64 and at + length <= len(data), "batch len")
     check(crc == crc32c(data[at + 4 : at + length]), f"batch checksum at byte {at}")
-    check(kind < 3, "batch kind")
+    check(kind < 4, "batch kind")
     show("batch", position=at, len=length, partition=partition, leader_epoch=epoch, base_offset=base,
          offset_span=span, record_count=count, base_timestamp=base_ms, max_timestamp=max_ms,
-         holds=["records", "opaque", "control"][kind])
+         holds=["records", "opaque", "control", "unit"][kind])
     allowed, times = show_times(max_ms, spread), [max_ms]
     body = data[at + 64 : at + length]
     if kind == 0:
@@ -83,10 +85,20 @@ def batch(data, at):
         check(all(it in allowed for it in times), "times of the batch")
     elif kind == 1:
         show("opaque", body=text(body))
-    else:
+    elif kind == 2:
         control(partition, body)
+    else:
+        check(codec in (1, 2) and length < unpacked_len <= 64 << 20 and spread, "unit header")
+        show("unit", codec=["lz4", "zstd"][codec - 1], unpacked_len=unpacked_len, oldest_batch=oldest_batch)
+        inner = [batch(it, 0)[2] for it in unpack(codec, body, unpacked_len, base)]
+        times = [time for it in inner for time in it["times"]]
+        check(all(it in allowed for it in times), "times of the unit")
+        check((inner[0]["base"], inner[-1]["end"]) == (base, base + span), "offsets of the unit")
+        check(count == sum(it["count"] for it in inner), "records of the unit")
+        check([base_ms, max_ms] == [max(it[key] for it in inner) for key in ("base_ms", "max_ms")], "unit times")
+        base_ms = oldest_batch
     header = {"partition": partition, "base": base, "end": base + span, "max_ms": max_ms, "base_ms": base_ms,
-              "count": count, "times": times}
+              "unpacked": padded(unpacked_len or length, 8), "count": count, "times": times}
     return at + padded(length, 8), crc, header
 
 
@@ -173,6 +185,7 @@ def show_run(data, run, entries):
     headers, total, of_run = [], 0, show_times(max_ms, spread)
     for entry in entries[first : first + count]:
         from_offset, to_offset, at, upto_ms, length, batches, spread, behind_s = entry
+        expansion, batches = divmod(batches, 1 << 11)
         show("entry", base_offset=from_offset, end_offset=to_offset, position=at, max_timestamp=upto_ms,
              bytes=length, batches=batches)
         next_at, mine, of_entry = at, [], show_times(upto_ms - 1000 * behind_s, spread)
@@ -180,6 +193,8 @@ def show_run(data, run, entries):
             next_at, _, header = batch(data, next_at)
             mine.append(header)
         check(next_at == at + length, "bytes of the entry")
+        unpacked_max = (length * (2 + expansion % 2) << expansion // 2) // 2
+        check(sum(it["unpacked"] for it in mine) <= unpacked_max, "expansion of the entry")
         check((mine[0]["base"], mine[-1]["end"]) == (from_offset, to_offset), "offsets of the entry")
         check(all(it in of_entry and it in of_run for one in mine for it in one["times"]), "times in the index")
         headers += mine

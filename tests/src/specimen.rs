@@ -1,6 +1,8 @@
 //! A specimen of every file: a small data directory of one shard, made with the encoders alone.
 //! The golden files are its bytes, and the fuzz targets start from them.
 
+pub mod units;
+
 use thalweg::detail::{FileNumber, GroupNumber, ShardId};
 use thalweg::internal::WalSequence;
 use thalweg::internal::manifest::{
@@ -189,6 +191,7 @@ fn run(
         batches: 1,
         spread: Spread::UNKNOWN,
         behind_s: 0,
+        expansion: 0,
     });
 }
 

@@ -145,7 +145,7 @@ fn depth(piece: &DumpedPiece) -> usize {
     };
     match piece {
         Dumped::Group { .. } | Dumped::Run { .. } | Dumped::Damage { .. } => 2,
-        Dumped::Batch { .. } | Dumped::Entry { .. } | Dumped::Control { .. } => 3,
+        Dumped::Unit { .. } | Dumped::Batch { .. } | Dumped::Entry { .. } | Dumped::Control { .. } => 3,
         Dumped::Record { .. } => 4,
         Dumped::Superblock { .. } | Dumped::WalFile { .. } | Dumped::Segment { .. } | Dumped::Edit { .. } => {
             1

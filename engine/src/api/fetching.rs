@@ -48,8 +48,8 @@ pub async fn retry_fetch(mut fetch: impl FnMut() -> Fetching) -> Result<Fetched,
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchOptions {
-    /// The most bytes to return, headers included, which is also the size of a disk read. The first batch is
-    /// returned whatever its length. Default: 1 MiB.
+    /// The most bytes to return, headers included and without compression. It also limits a disk read. The
+    /// first batch is returned whatever its length. Default: 1 MiB.
     pub bytes_max: u32,
     /// Whether to wait for records at the end of the log, instead of returning none. A fetch that has passed
     /// a [gap](crate::ReplicaWrite::append_gap) does not wait.

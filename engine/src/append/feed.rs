@@ -2,7 +2,7 @@
 
 use crate::append::formed::Formed;
 use crate::mailbox::feed::{FeedItem, FeedSender};
-use crate::record::BatchView;
+use crate::record::{BatchHeader, BatchView, unpack};
 use crate::state::State;
 use crate::wal::group::Placed;
 use crate::wal::replica::ReplicaControl;
@@ -22,7 +22,14 @@ pub(super) fn send_to_feeds(state: &mut State, formed: &Formed) {
         state.partitions.get(placed.partition).is_some_and(|partition| partition.replica.is_some())
     };
     let places = formed.placed.iter().filter(is_replica).map(|placed| (placed.position, placed.len as usize));
-    let batches: Vec<_> = state.cache.lend(places).filter_map(BatchView::of_cached).collect();
+    let mut batches = Vec::new();
+    for bytes in state.cache.lend(places) {
+        match BatchHeader::read(&bytes) {
+            Ok(unit) if unit.is_unit() => batches.extend(unpack(&unit, &bytes).unwrap_or_default()),
+            Ok(header) => batches.push(BatchView::checked(header, bytes)),
+            Err(_) => {}
+        }
+    }
     if !truncations.is_empty() || !batches.is_empty() {
         let group = FeedItem::Group { truncations, batches };
         state.feeds.iter().for_each(|feed| feed.send(group.clone()));

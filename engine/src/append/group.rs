@@ -219,6 +219,7 @@ impl<'a> GroupBuilder<'a> {
                 epoch: header.leader_epoch,
                 position: WalPosition(self.start.position.0 + self.at as u64),
                 len: header.len,
+                unpacked_len: header.unpacked_len(),
                 max_timestamp_ms: header.max_timestamp_ms,
                 spread: header.spread,
                 arrival_ms: header.arrival_ms(),

@@ -9,7 +9,7 @@ use crate::inspect::changes::{DumpedChange, DumpedControl, segment_kind};
 use crate::inspect::piece::{DumpedPiece, DumpedReplica};
 use crate::inspect::{Access, InspectError, open};
 use crate::manifest::{Change, decode_edit};
-use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, Packing, RecordRefs, check_batch, unpack};
 use crate::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 use crate::wal::file_header::FileHeader;
@@ -36,6 +36,8 @@ pub enum Dumped {
         written_ms: i64,
         marker: bool,
     },
+    /// A compressed unit. Its batches follow, each with the unit's position.
+    Unit { position: u64, codec: String, bytes: u32, unpacked_bytes: u32 },
     /// A batch.
     Batch {
         position: u64,
@@ -323,6 +325,14 @@ impl Pieces<'_> {
 
     fn batch(&mut self, position: usize, header: &BatchHeader, bytes: &[u8]) {
         let position_u64 = position as u64;
+        if let BatchKind::Unit(Packing { codec, unpacked_len: unpacked_bytes, .. }) = header.kind {
+            let codec = format!("{codec:?}").to_lowercase();
+            self.piece(Dumped::Unit { position: position_u64, codec, bytes: header.len, unpacked_bytes });
+            return match unpack(header, bytes) {
+                Ok(batches) => batches.iter().for_each(|it| self.batch(position, it.header(), it.bytes())),
+                Err(error) => self.damage(position, &error),
+            };
+        }
         if header.kind == BatchKind::Control {
             match AnyControl::decode(header, bytes) {
                 Ok(AnyControl::Replica(control)) => {

@@ -116,9 +116,9 @@ impl Ledger {
             (end.seen == self.missing && end.own == 0 && end.offset == claims.base_offset).then_some(())
         };
         let span = claims.offset_span;
-        let body = u64::from(claims.len) - BATCH_HEADER_BYTES as u64;
+        let body = u64::from(claims.unpacked_len()) - BATCH_HEADER_BYTES as u64;
         let fits = match claims.kind {
-            BatchKind::Records => u64::from(span) <= body / RECORD_BYTES_MIN,
+            BatchKind::Records | BatchKind::Unit(_) => u64::from(span) <= body / RECORD_BYTES_MIN,
             BatchKind::Opaque => true,
             BatchKind::Control => false,
         };

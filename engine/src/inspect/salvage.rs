@@ -9,7 +9,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::inspect::remains::Remains;
 use crate::inspect::replicas::RepairedReplicas;
 use crate::inspect::segments::{Range, entries, walk_entry};
-use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
+use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch, unpack};
 use crate::segment::Footer;
 use crate::wal::group::{GroupHeader, check_batches};
 use crate::wal::replica::{AnyControl, ReplicaControl};
@@ -39,8 +39,16 @@ impl Pool {
         if header.kind == BatchKind::Control {
             return;
         }
-        let saved = Saved { header, bytes: bytes.clone(), at };
-        self.batches.entry(header.partition).or_default().entry(header.base_offset).or_insert(saved);
+        let known = self.batches.entry(header.partition).or_default();
+        if !header.is_unit() {
+            known.entry(header.base_offset).or_insert(Saved { header, bytes: bytes.clone(), at });
+            return;
+        }
+        // A truncation may have cut the unit, and another copy of its batches may be packed differently.
+        for batch in unpack(&header, &bytes[at..at + header.len as usize]).unwrap_or_default() {
+            let saved = || Saved { header: *batch.header(), bytes: batch.bytes().into(), at: 0 };
+            known.entry(batch.base_offset()).or_insert_with(saved);
+        }
     }
 
     /// Adds the batches of `other` that this pool lacks.

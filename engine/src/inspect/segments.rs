@@ -7,7 +7,7 @@ use thalweg_io::{BLOCK, FileId, Reactor};
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::salvage::Pool;
 use crate::manifest::{Manifest, SegmentKind, SegmentMeta};
-use crate::record::{BatchHeader, check_batch};
+use crate::record::{BatchHeader, check_batch, unpack};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::{
@@ -169,7 +169,11 @@ pub(super) fn walk_entry(
     while at < bytes.len() {
         match check_batch(&bytes[at..]) {
             Ok(header) if header.partition == run.partition && header.base_offset >= next => {
-                whole(at, &header);
+                let stored = &bytes[at..at + header.len as usize];
+                match header.is_unit().then(|| unpack(&header, stored)) {
+                    Some(Err(error)) => flaws.push(flaw(at, error.to_string())),
+                    _ => whole(at, &header),
+                }
                 (next, found) = (header.end_offset(), found + 1);
                 at += header.stride();
             }

@@ -290,7 +290,7 @@ impl FetchError {
     }
 }
 
-/// Bytes read from disk that the reader has to verify itself.
+/// Bytes from the disk, or compressed ones from the tail cache, that the reader verifies and unpacks itself.
 #[derive(Debug)]
 pub(crate) struct Unchecked {
     pub piece: Piece,
@@ -327,7 +327,7 @@ pub(crate) struct Found {
     /// Replaces `batches` for an upload to tiered storage: undecoded batches in the tail cache. They were
     /// written seconds ago, so decoding each header is a CPU cache miss, which would slow the shard.
     pub lent: Vec<View>,
-    /// Replaces `batches` if the reader verifies the data: pieces of one or more batches each.
+    /// Follows `batches` if the reader verifies or unpacks the data: pieces of one or more batches each.
     pub unchecked: Vec<Unchecked>,
     /// The offset at which the next fetch starts.
     pub next: Offset,
@@ -384,14 +384,17 @@ impl FetchRequest {
         self.slot.fill(Err(FetchError::Ended(error.clone())));
     }
 
-    /// Refuses a strict fetch if its first read, of `bytes` in `batches` batches, would exceed its limit.
-    pub(crate) fn check_size(&self, bytes: u32, batches: usize) -> Result<(), FetchError> {
+    /// Refuses a strict fetch if its first read, of `stored` bytes in `batches` batches, would exceed its
+    /// limit with the `bytes` that it takes once it is unpacked.
+    pub(crate) fn check_size(&self, stored: u32, bytes: u32, batches: usize) -> Result<(), FetchError> {
         const PADDING_BYTES_MAX: u32 = 7;
         if !self.is_strict || bytes <= self.bytes_max {
             return Ok(());
         }
         let neighbours = if batches > 1 { ENTRY_BYTES_MIN } else { 0 };
         let body_bytes_min = bytes.saturating_sub(neighbours + BATCH_HEADER_BYTES as u32 + PADDING_BYTES_MAX);
+        // A unit may hold batches of any size.
+        let body_bytes_min = if stored == bytes { body_bytes_min } else { 0 };
         Err(FetchError::TooLarge { partition: self.partition, bytes, body_bytes_min })
     }
 

@@ -123,7 +123,7 @@ impl RemoteFetch {
     /// # Errors
     /// [`FetchError::TooLarge`], for [`fail_with`](Self::fail_with).
     pub fn check_size(&self, first: &IndexEntry) -> Result<(), FetchError> {
-        self.request.check_size(first.bytes, first.batches.into())
+        self.request.check_size(first.bytes, first.unpacked_bytes_max(), first.batches.into())
     }
 
     /// Whether commits were active on the log's device when the fetch arrived. If so, work for the fetch

@@ -267,7 +267,7 @@ pub(super) fn compact_batch(
             rule.note_unread(batch);
             Ok(Keep::Whole)
         }
-        (BatchKind::Control, _) => Ok(Keep::Whole),
+        (BatchKind::Control | BatchKind::Unit(_), _) => Ok(Keep::Whole),
     }
 }
 

@@ -102,6 +102,7 @@ mod tests {
                 batches: 1,
                 spread: Default::default(),
                 behind_s: 0,
+                expansion: 0,
             }
         };
         let live = [(4104, 4096), (12_280, 8), (20_480, 4096)].map(entry);

@@ -390,6 +390,7 @@ mod tests {
             spread: Default::default(),
             span: 5,
             len: 100,
+            unpacked_len: 100,
         };
         // The first is sealed too, and still cached.
         partition.tail = [entry(15, 2000), entry(20, 9000), entry(25, 3000)].into();

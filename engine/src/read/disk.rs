@@ -11,7 +11,7 @@ use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
 use crate::read::sharing::Source;
-use crate::record::cut::{Bounds, Expected, Piece};
+use crate::record::cut::{Bounds, Piece};
 use crate::record::{BatchView, TimeRange};
 use crate::segment::files::OpenSegment;
 use crate::segment::{IndexEntry, ReadFault, SegmentReader, load_trailer};
@@ -61,7 +61,8 @@ pub(super) async fn read_wal(
         file,
         position: byte + (entry.position.0 - first.position.0),
         len: entry.len,
-        expected: Expected { base: entry.base_offset, end: entry.end_offset(), batches: 1 },
+        unpacked_len: entry.unpacked_len,
+        expected: entry.expected(),
         next: entry.end_offset(),
     };
     // A view keeps no WAL file open, because that would hold its space after the writer has removed it.
@@ -155,7 +156,8 @@ fn places_of(
         let IndexEntry { end_offset: end, position, bytes, .. } = index[at];
         // Compaction may have removed records after the run's last entry.
         let next = if at + 1 == index.len() { run.end_offset } else { end };
-        Place { file: run.file, position, len: bytes, expected: index[at].expected(), next }
+        let unpacked_len = index[at].unpacked_bytes_max();
+        Place { file: run.file, position, len: bytes, unpacked_len, expected: index[at].expected(), next }
     })
 }
 
@@ -177,14 +179,14 @@ async fn read_places(
     let places = places.take_while(|place| place.expected.base < request.until);
     let extents = extents(places, find, extent_max, request.bytes_max.into());
     if let Some(first) = extents.first().map(|extent| &extent.places[0])
-        && let Err(error) = request.check_size(first.len, first.expected.batches)
+        && let Err(error) = request.check_size(first.len, first.unpacked_len, first.expected.batches)
     {
         return Ok(Read { too_large: Some(error), ..read });
     }
     if let Some(promise) = &request.promise
         && let Some(last) = extents.last().and_then(|extent| extent.places.last())
     {
-        let bytes = extents.iter().flat_map(|it| &it.places).map(|place| u64::from(place.len)).sum();
+        let bytes = extents.iter().flat_map(|it| &it.places).map(|place| u64::from(place.unpacked_len)).sum();
         promise.set(last.next.min(bounds.end), bytes, &core.ahead);
     }
     let read_extent = async |extent: &Extent| {

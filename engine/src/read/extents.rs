@@ -16,6 +16,8 @@ pub(super) struct Place {
     pub file: FileNumber,
     pub position: u64,
     pub len: u32,
+    /// At least `len`, and at least the bytes of its batches once they are unpacked.
+    pub unpacked_len: u32,
     pub expected: Expected,
     /// Where a reader continues after it: past its last batch if compaction removed what followed.
     pub next: Offset,
@@ -34,7 +36,7 @@ pub(super) struct Extent {
 
 /// Takes places in order while their blocks come to at most `total_max` bytes, in extents of at most
 /// `extent_max` bytes. The first place of the fetch, and of each extent, is taken whatever its size.
-/// `find` returns the bytes of a place that is in memory.
+/// The total includes what unpacking adds. `find` returns the bytes of a place that is in memory.
 pub(super) fn extents(
     places: impl Iterator<Item = Place>,
     find: impl Fn(&Place) -> Option<View>,
@@ -43,6 +45,7 @@ pub(super) fn extents(
 ) -> Vec<Extent> {
     let (mut extents, mut total, mut requests) = (Vec::<Extent>::new(), 0, 0);
     for place in places {
+        total += u64::from(place.unpacked_len - place.len);
         if let shared @ Some(_) = find(&place) {
             let (file, start, len) = (place.file, place.position, u64::from(place.len));
             total += len;
@@ -94,7 +97,7 @@ mod tests {
     fn check(places: &[(u64, u64, u32)], extent_max: u64, total_max: u64, want: &[usize]) {
         let place = |&(file, position, len): &(u64, u64, u32)| {
             let expected = Expected { base: Offset(0), end: Offset(1), batches: 1 };
-            Place { file: FileNumber(file), position, len, expected, next: Offset(1) }
+            Place { file: FileNumber(file), position, len, unpacked_len: len, expected, next: Offset(1) }
         };
         let find = |place: &Place| (place.file.0 == SHARED).then(|| View::copy_of(&[]));
         let found = extents(places.iter().map(place), find, extent_max, total_max);

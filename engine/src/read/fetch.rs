@@ -9,6 +9,7 @@ use crate::paging::{PageError, load_page, read_page};
 use crate::planted::{Planted, planted};
 use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
+use crate::read::lend::{LENT_MAX, lend, lend_open};
 use crate::read::locate::{Located, SKIPPED_MAX, Target, locate, skip, visible_end};
 use crate::read::remote::{fetch_remote, may_be_remote, missing_tier};
 use crate::read::retry::retry_or_fail;
@@ -16,7 +17,6 @@ use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
 use crate::segment::files::MAINTENANCE_FILES;
-use crate::state::cache::TailCache;
 use crate::state::partitions::{Partition, TailEntry};
 use crate::state::read_faults::report_success;
 use crate::state::runs::RunRef;
@@ -24,10 +24,6 @@ use crate::state::{Core, State, StateCell};
 
 /// How often a disk fetch repeats its lookup because the records moved during the read.
 const RETRIES_MAX: u32 = 8;
-/// The most tail batches in one response, because collecting them delays the next commit.
-const LENT_MAX: usize = 4096;
-/// The same limit for an upload to tiered storage, which sends its next fetch at once.
-const LENT_TO_UPLOAD_MAX: usize = 1024;
 
 /// What a disk fetch reads. It is copied from the state, so that nothing is borrowed during the I/O.
 enum Plan {
@@ -190,7 +186,8 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             // If the open group has no copy of the batch, even a non-waiting fetch waits for its layout.
             let found = lend_open(state, request, from);
             found.map_or(Lookup::Wait, |it| {
-                let fits = request.check_size(it.batches[0].header().len, 1);
+                let len = it.batches[0].header().len;
+                let fits = request.check_size(len, len, 1);
                 fits.map_or_else(|error| Lookup::Done(Err(error)), |()| done(it))
             })
         }
@@ -214,7 +211,7 @@ fn lookup_tail(
 ) -> Lookup {
     let first = partition.tail[index];
     let times = request.time_range();
-    if let Err(error) = request.check_size(first.len, 1) {
+    if let Err(error) = request.check_size(first.len, first.unpacked_len, 1) {
         return Lookup::Done(Err(error));
     }
     // The cache still holds records that compaction has removed. If it evicted them in the middle of
@@ -223,9 +220,10 @@ fn lookup_tail(
     let is_wanted = |entry: &&TailEntry| entry.base_offset < bounds.end || **entry == first;
     let entries = partition.tail.range(index..).take(LENT_MAX).take_while(is_wanted);
     let entries = entries.filter(|entry| entry.may_overlap(times));
-    if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
-        let Found { batches, lent, next, .. } = found;
-        return Lookup::Done(Ok(Found { batches, lent, next, ..response(state, partition, request) }));
+    if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request, &bounds) {
+        let Found { batches, lent, unchecked, next, .. } = found;
+        let rest = response(state, partition, request);
+        return Lookup::Done(Ok(Found { batches, lent, unchecked, next, ..rest }));
     }
     if as_stored || state.wal.locate(first.position).is_none() {
         // Sealed and no longer cached: the segment has it.
@@ -398,52 +396,12 @@ impl Plan {
     }
 }
 
-/// Returns a function that tells whether each further batch fits into the response. The first always fits.
-fn byte_limit(request: &FetchRequest) -> impl FnMut(u32) -> bool {
-    let (mut bytes, bytes_max) = (0, u64::from(request.bytes_max));
-    move |len| {
-        let is_first = bytes == 0;
-        bytes += u64::from(len);
-        is_first || bytes <= bytes_max
-    }
-}
-
-/// The cached prefix of `entries`, within the fetch's limits. `None` if the first entry is not cached.
-fn lend<'a>(
-    cache: &TailCache,
-    mut entries: impl Iterator<Item = &'a TailEntry> + Clone,
-    request: &FetchRequest,
-) -> Option<Found> {
-    let mut fits = byte_limit(request);
-    let fitting = entries.clone().take_while(|entry| fits(entry.len));
-    let count_max = if request.for_history { LENT_TO_UPLOAD_MAX } else { LENT_MAX };
-    let count_max = count_max.min(request.batches_max as usize);
-    let lent = cache.lend(fitting.take(count_max).map(|entry| (entry.position, entry.len as usize)));
-    if request.for_history && !request.check {
-        let lent: Vec<_> = lent.collect();
-        let next = entries.nth(lent.len().checked_sub(1)?)?.end_offset();
-        return Some(Found { lent, next, ..Found::default() });
-    }
-    let batches: Vec<_> = lent.map_while(BatchView::of_cached).collect();
-    Some(Found { next: batches.last()?.end_offset(), batches, ..Found::default() })
-}
-
-/// Batches of the open group, from the one that holds `from` on. None if it has no copy of that one.
-fn lend_open(state: &State, request: &FetchRequest, from: Offset) -> Option<Found> {
-    let is_wanted = |it: &&BatchView| it.header().partition == request.partition && it.end_offset() > from;
-    let (wanted, mut fits) = (state.open_batches.iter().filter(is_wanted), byte_limit(request));
-    let batches = Vec::from_iter(wanted.take_while(|batch| fits(batch.header().len)).cloned());
-    let is_found = batches.first()?.base_offset() <= from && !matches!(request.from, ReadFrom::Timestamp(_));
-    let next = batches.last()?.end_offset();
-    is_found.then(|| Found { next, batches, ..Found::default() })
-}
-
 /// Plans a read of the leading entries that are in one WAL file, up to `bytes_max`.
 fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, stride: u64) -> Plan {
     let file = |entry: &TailEntry| entry.position.split(stride).0;
     let (mut taken, mut bytes) = (Vec::<TailEntry>::new(), 0);
     for entry in entries {
-        bytes += u64::from(entry.len);
+        bytes += u64::from(entry.unpacked_len);
         if taken.first().is_some_and(|first| bytes > u64::from(bytes_max) || file(first) != file(entry)) {
             break;
         }

@@ -172,6 +172,7 @@ mod tests {
             spread: Default::default(),
             span,
             len: 100,
+            unpacked_len: 100,
         };
         partition.tail = [entry(25, 5, 200), entry(30, 5, 150), entry(35, 5, 400)].into();
         partition.tail.iter().for_each(|entry| partition.tail_times.add(entry.max_timestamp_ms));

@@ -14,6 +14,7 @@
 mod disk;
 mod extents;
 pub(crate) mod fetch;
+mod lend;
 pub(crate) mod locate;
 mod remote;
 mod retry;

@@ -131,6 +131,15 @@ impl AgeRule {
 }
 
 impl BatchHeader {
+    /// What it contributes to the time of a run's oldest batch. Negative if it has no timestamp.
+    pub(super) fn oldest_batch_ms(&self) -> i64 {
+        match self.kind {
+            BatchKind::Unit(packing) => packing.oldest_batch_ms,
+            _ if self.max_timestamp_ms < 0 => self.max_timestamp_ms,
+            _ => self.base_timestamp_ms,
+        }
+    }
+
     /// When the batch arrived, if that was recorded.
     pub(crate) fn arrival_ms(&self) -> Option<i64> {
         Some(self.base_timestamp_ms).filter(|it| match self.kind {
@@ -155,9 +164,7 @@ impl RunTimes {
         self.arrival_ms = self.arrival_ms.max(header.arrival_ms());
         // Skip gaps: they have no timestamp, which would needlessly make the run age from its segment.
         if header.record_count > 0 {
-            let is_untimed = header.max_timestamp_ms < 0;
-            let oldest_ms = if is_untimed { header.max_timestamp_ms } else { header.base_timestamp_ms };
-            self.min_ms = Some(oldest_ms.min(self.min_ms.unwrap_or(i64::MAX)));
+            self.min_ms = Some(header.oldest_batch_ms().min(self.min_ms.unwrap_or(i64::MAX)));
         }
     }
 

@@ -10,6 +10,30 @@ use crate::wire::{Fields, Malformed, Writer, check_crc};
 /// Bytes of a batch's header.
 pub const BATCH_HEADER_BYTES: usize = 64;
 
+/// The most bytes of batches in a compressed unit, and so the most that unpacking one allocates.
+pub const UNPACKED_BYTES_MAX: u32 = 64 << 20;
+
+/// How a unit is compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Codec {
+    /// One LZ4 block. It is the faster codec, for commits.
+    Lz4 = 1,
+    /// One zstd frame. It is the stronger codec, for data at rest.
+    Zstd = 2,
+}
+
+/// The fields that only the header of a compressed unit has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(Rust, packed)] // keeps `BatchHeader` within a cache line
+pub struct Packing {
+    /// The codec.
+    pub codec: Codec,
+    /// The sum of its batches' lengths, which is more than its own.
+    pub unpacked_len: u32,
+    /// The time of its oldest batch, as a run stores it, ms.
+    pub oldest_batch_ms: i64,
+}
+
 /// What a batch's body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchKind {
@@ -19,6 +43,8 @@ pub enum BatchKind {
     Opaque,
     /// A change to the shard's partition table (`wal::control`). Never shown to readers.
     Control,
+    /// Whole batches, compressed. Never shown to readers, which get those batches instead.
+    Unit(Packing),
 }
 
 impl BatchKind {
@@ -27,16 +53,36 @@ impl BatchKind {
             BatchKind::Records => 0,
             BatchKind::Opaque => 1,
             BatchKind::Control => 2,
+            BatchKind::Unit(_) => 3,
         }
     }
 
-    fn from_code(code: u8) -> Result<BatchKind, Malformed> {
-        match code {
-            0 => Ok(BatchKind::Records),
-            1 => Ok(BatchKind::Opaque),
-            2 => Ok(BatchKind::Control),
-            _ => Err(Malformed::Impossible { field: "batch kind", value: u64::from(code) }),
+    /// Reads the kind, and the bytes after it that only a unit uses.
+    fn read(fields: &mut Fields<'_>) -> Result<BatchKind, Malformed> {
+        let kind = match fields.u8("batch kind")? {
+            0 => BatchKind::Records,
+            1 => BatchKind::Opaque,
+            2 => BatchKind::Control,
+            3 => return Packing::read(fields).map(BatchKind::Unit),
+            code => return Err(Malformed::Impossible { field: "batch kind", value: u64::from(code) }),
+        };
+        let reserved = fields.take(13, "batch reserved")?;
+        if reserved.iter().any(|byte| *byte != 0) {
+            return Err(Malformed::Impossible { field: "batch reserved", value: u64::from(reserved[0]) });
         }
+        Ok(kind)
+    }
+}
+
+impl Packing {
+    fn read(fields: &mut Fields<'_>) -> Result<Packing, Malformed> {
+        let codec = match fields.u8("unit codec")? {
+            1 => Codec::Lz4,
+            2 => Codec::Zstd,
+            code => return Err(Malformed::Impossible { field: "unit codec", value: u64::from(code) }),
+        };
+        let unpacked_len = fields.u32("unit unpacked_len")?;
+        Ok(Packing { codec, unpacked_len, oldest_batch_ms: fields.i64("unit oldest_batch")? })
     }
 }
 
@@ -53,8 +99,8 @@ impl BatchKind {
 /// | 28..32 | `record_count`   | records in the body; less than the span after compaction    |
 /// | 32..40 | `base_timestamp` | ms; records count from it; or an opaque batch's arrival     |
 /// | 40..48 | `max_timestamp`  | the largest timestamp in the batch                          |
-/// | 48     | `kind`           | 0 records, 1 opaque, 2 control                              |
-/// | 49..62 | reserved         | zero                                                        |
+/// | 48     | `kind`           | 0 records, 1 opaque, 2 control, 3 compressed unit           |
+/// | 49..62 | reserved         | zero, or the `Packing` of a unit                            |
 /// | 62..64 | `spread`         | back to the oldest timestamp; zero before version 4         |
 ///
 /// Source: `docs/internals/format.md`, "Batch"; golden bytes in `tests/golden`.
@@ -115,6 +161,16 @@ impl BatchHeader {
         (self.len as usize).next_multiple_of(8)
     }
 
+    /// Whether it is a compressed unit.
+    pub(crate) fn is_unit(&self) -> bool {
+        matches!(self.kind, BatchKind::Unit(_))
+    }
+
+    /// The bytes of the batches that a reader gets for it: `len`, unless it is a compressed unit.
+    pub(crate) fn unpacked_len(&self) -> u32 {
+        if let BatchKind::Unit(packing) = self.kind { packing.unpacked_len } else { self.len }
+    }
+
     /// Writes the header over the first 64 bytes of `batch`, whose body already follows it, and sets its
     /// checksum. `self.crc` is ignored. Returns the checksum.
     ///
@@ -122,7 +178,16 @@ impl BatchHeader {
     /// If `batch` is not `self.len` bytes long.
     pub fn seal(&self, batch: &mut [u8]) -> u32 {
         assert!(batch.len() == self.len as usize && batch.len() >= BATCH_HEADER_BYTES);
-        let mut out = Writer::new(&mut batch[4..BATCH_HEADER_BYTES]);
+        self.write(&mut batch[..BATCH_HEADER_BYTES]);
+        let crc = crc32c::crc32c(&batch[4..]);
+        batch[..4].copy_from_slice(&crc.to_le_bytes());
+        crc
+    }
+
+    /// Writes the fields as they are.
+    pub(super) fn write(&self, out: &mut [u8]) {
+        let mut out = Writer::new(out);
+        out.put(&self.crc.to_le_bytes());
         out.put(&self.len.to_le_bytes());
         out.put(&self.partition.0.to_le_bytes());
         out.put(&self.leader_epoch.0.to_le_bytes());
@@ -132,11 +197,14 @@ impl BatchHeader {
         out.put(&self.base_timestamp_ms.to_le_bytes());
         out.put(&self.max_timestamp_ms.to_le_bytes());
         out.put(&[self.kind.code()]);
-        out.put(&[0; 13]);
+        if let BatchKind::Unit(Packing { codec, unpacked_len, oldest_batch_ms }) = self.kind {
+            out.put(&[codec as u8]);
+            out.put(&unpacked_len.to_le_bytes());
+            out.put(&oldest_batch_ms.to_le_bytes());
+        } else {
+            out.put(&[0; 13]);
+        }
         out.put(&self.spread.0.to_le_bytes());
-        let crc = crc32c::crc32c(&batch[4..]);
-        batch[..4].copy_from_slice(&crc.to_le_bytes());
-        crc
     }
 
     /// As [`seal`](Self::seal), for a `batch` that has only the `kept` records of this one. Returns its
@@ -172,11 +240,15 @@ impl BatchHeader {
             record_count: fields.u32("batch record_count")?,
             base_timestamp_ms: fields.i64("batch base_timestamp")?,
             max_timestamp_ms: fields.i64("batch max_timestamp")?,
-            kind: BatchKind::from_code(fields.u8("batch kind")?)?,
-            spread: read_spread(&mut fields)?,
+            kind: BatchKind::read(&mut fields)?,
+            spread: Spread(fields.u16("batch spread")?),
         };
         if (header.len as usize) < BATCH_HEADER_BYTES || header.record_count > header.offset_span.max(1) {
             return Err(Malformed::Impossible { field: "batch len", value: u64::from(header.len) });
+        }
+        let unpacked_len = header.unpacked_len();
+        if header.is_unit() && (unpacked_len <= header.len || unpacked_len > UNPACKED_BYTES_MAX) {
+            return Err(Malformed::Impossible { field: "unit unpacked_len", value: unpacked_len.into() });
         }
         if header.len as usize > bytes.len() {
             return Err(Malformed::Short { field: "batch body", at: bytes.len() });
@@ -186,15 +258,6 @@ impl BatchHeader {
         }
         Ok(header)
     }
-}
-
-/// Reads the last bytes of a header, from the reserved ones on.
-fn read_spread(fields: &mut Fields<'_>) -> Result<Spread, Malformed> {
-    let reserved = fields.take(13, "batch reserved")?;
-    if reserved.iter().any(|byte| *byte != 0) {
-        return Err(Malformed::Impossible { field: "batch reserved", value: u64::from(reserved[0]) });
-    }
-    fields.u16("batch spread").map(Spread)
 }
 
 /// Reads the batch at the front of `bytes` and verifies its checksum.

@@ -1,10 +1,11 @@
 //! Step 3 of a read: splits stored bytes into verified batches of one partition, up to the visible end.
+//! It unpacks the compressed units that hold wanted offsets.
 
 use thalweg_io::View;
 
 use crate::ids::{Offset, PartitionId};
 use crate::planted::{Planted, planted};
-use crate::record::{BatchHeader, BatchView, check_batch};
+use crate::record::{BatchHeader, BatchView, check_batch, unpack};
 
 /// Stored bytes that hold consecutive batches.
 #[derive(Debug)]
@@ -31,48 +32,58 @@ pub(crate) struct Bounds {
     pub end: Offset,
 }
 
-/// Appends the batches of `piece` that lie in `bounds` to `out`.
-///
-/// # Errors
-/// [`Flaw`] at the first batch that is corrupt, belongs to another partition or is out of order. The batches
-/// before it stay in `out`.
-fn cut_piece(piece: &Piece, bounds: &Bounds, out: &mut Vec<BatchView>) -> Result<(), Flaw> {
-    let mut at = 0;
-    let mut next = out.last().map_or(Offset(0), BatchView::end_offset);
-    while at < piece.bytes.len() {
-        let flaw = |reason: String| Flaw { position: piece.position + at as u64, reason };
-        let checked = if planted(Planted::BatchUnchecked) {
-            BatchHeader::read(&piece.bytes[at..])
-        } else {
-            check_batch(&piece.bytes[at..])
-        };
-        let header = checked.map_err(|error| flaw(error.to_string()))?;
-        if header.partition != bounds.partition || header.base_offset < next {
-            let (partition, base) = (header.partition, header.base_offset);
-            return Err(flaw(format!(
-                "found a batch of partition {partition} at offset {base}, not expected here"
-            )));
-        }
-        next = header.end_offset();
-        if wanted(&header, bounds) {
-            let bytes = piece.bytes.slice(at..at + header.len as usize);
-            out.push(BatchView::checked(header, bytes));
-        }
-        at += header.stride();
-    }
-    Ok(())
-}
-
 /// What the index says a piece holds.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub base: Offset,
     pub end: Offset,
+    /// The number of stored batches, in which a unit counts once.
     pub batches: usize,
 }
 
-/// Like [`cut_piece`], but also checks the piece against its index entry. Intact batches with other offsets
-/// are stale or misplaced data, so they are reported as corruption instead of being skipped.
+/// A stored batch, and its position in a piece.
+type Stored = (usize, BatchHeader);
+
+/// Verifies the stored batches of `piece` without unpacking any, and checks them against the index entry.
+/// Intact batches with other offsets are stale or misplaced data, so they are reported as corruption.
+///
+/// # Errors
+/// [`Flaw`] if a batch is corrupt, belongs to another partition, is out of order or is not `expected`.
+pub(crate) fn check_piece(
+    piece: &Piece,
+    expected: &Expected,
+    partition: PartitionId,
+) -> Result<Vec<Stored>, Flaw> {
+    let (mut found, mut at, mut next) = (Vec::<Stored>::new(), 0, Offset(0));
+    while at < piece.bytes.len() {
+        let checked = if planted(Planted::BatchUnchecked) {
+            BatchHeader::read(&piece.bytes[at..])
+        } else {
+            check_batch(&piece.bytes[at..])
+        };
+        let header = checked.map_err(|error| piece.flaw(at, error))?;
+        if header.partition != partition || header.base_offset < next {
+            let (partition, base) = (header.partition, header.base_offset);
+            let reason =
+                format!("found a batch of partition {partition} at offset {base}, not expected here");
+            return Err(piece.flaw(at, reason));
+        }
+        next = header.end_offset();
+        found.push((at, header));
+        at += header.stride();
+    }
+    let first = found.first().map(|(_, header)| header.base_offset);
+    if (first, next, found.len()) != (Some(expected.base), expected.end, expected.batches)
+        && !planted(Planted::PlaceUnchecked)
+        && !planted(Planted::IndexUnchecked)
+    {
+        let Expected { base, end, .. } = expected;
+        return Err(piece.flaw(0, format!("does not hold the expected batches for offsets {base}..{end}")));
+    }
+    Ok(found)
+}
+
+/// Verifies `piece` as [`check_piece`] does, and appends its batches that lie in `bounds` to `out`.
 ///
 /// # Errors
 /// [`Flaw`] if the piece is corrupt or does not match `expected`.
@@ -82,30 +93,34 @@ pub(crate) fn cut_expected(
     bounds: &Bounds,
     out: &mut Vec<BatchView>,
 ) -> Result<(), Flaw> {
-    if let Some(batch) = find_point(piece, expected, bounds) {
-        out.push(batch);
-        return Ok(());
+    if let Some(stored) = find_point(piece, expected, bounds) {
+        return piece.cut(stored, bounds, out);
     }
-    let all = Bounds { partition: bounds.partition, from: Offset(0), end: Offset(u64::MAX) };
-    let mut found = Vec::new();
-    cut_piece(piece, &all, &mut found)?;
-    let first = found.first().map(BatchView::base_offset);
-    let last = found.last().map(BatchView::end_offset);
-    if (first, last, found.len()) != (Some(expected.base), Some(expected.end), expected.batches)
-        && !planted(Planted::PlaceUnchecked)
-        && !planted(Planted::IndexUnchecked)
-    {
-        let reason =
-            format!("does not hold the expected batches for offsets {}..{}", expected.base, expected.end);
-        return Err(Flaw { position: piece.position, reason });
+    let found = check_piece(piece, expected, bounds.partition)?;
+    found.into_iter().filter(|(_, it)| wanted(it, bounds)).try_for_each(|it| piece.cut(it, bounds, out))
+}
+
+impl Piece {
+    fn flaw(&self, at: usize, reason: impl ToString) -> Flaw {
+        Flaw { position: self.position + at as u64, reason: reason.to_string() }
     }
-    out.extend(found.into_iter().filter(|batch| wanted(batch.header(), bounds)));
-    Ok(())
+
+    /// Appends a verified batch to `out`, or if it is a unit, its batches that lie in `bounds`.
+    fn cut(&self, (at, header): Stored, bounds: &Bounds, out: &mut Vec<BatchView>) -> Result<(), Flaw> {
+        let bytes = self.bytes.slice(at..at + header.len as usize);
+        if header.is_unit() {
+            let batches = unpack(&header, &bytes).map_err(|error| self.flaw(at, error))?;
+            out.extend(batches.into_iter().filter(|batch| wanted(batch.header(), bounds)));
+        } else {
+            out.push(BatchView::checked(header, bytes));
+        }
+        Ok(())
+    }
 }
 
 /// The intact batch that holds the only offset in `bounds`, without verifying its neighbours. If there is
 /// none, only the whole piece can tell compaction from corruption.
-fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<BatchView> {
+fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<Stored> {
     if expected.batches == 1 || bounds.end != bounds.from.plus(1) {
         return None;
     }
@@ -117,7 +132,7 @@ fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<Bat
     }
     check_batch(&piece.bytes[at..]).ok()?;
     let is_found = header.partition == bounds.partition && header.base_offset <= bounds.from;
-    is_found.then(|| BatchView::checked(header, piece.bytes.slice(at..at + header.len as usize)))
+    is_found.then_some((at, header))
 }
 
 fn wanted(header: &BatchHeader, bounds: &Bounds) -> bool {

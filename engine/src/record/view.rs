@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thalweg_io::{AlignedBuf, View};
 
 use crate::ids::Offset;
-use crate::record::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
+use crate::record::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, Codec, check_batch};
 use crate::record::body::{RecordRefs, decode_headers};
 use crate::wire::Malformed;
 
@@ -34,18 +34,26 @@ pub struct BatchView {
     end: Offset,
     /// `records` skips the records whose timestamps lie outside these bounds, which are inclusive.
     times: (i64, i64),
+    /// The codec of the unit that it was stored in.
+    codec: Option<Codec>,
 }
 
 impl BatchView {
     /// Wraps bytes whose checksum has already been verified.
     pub(crate) fn checked(header: BatchHeader, bytes: View) -> BatchView {
         debug_assert_eq!(bytes.len(), header.len as usize);
-        BatchView { header, bytes, start: Offset(0), end: Offset(u64::MAX), times: (i64::MIN, i64::MAX) }
+        debug_assert!(!header.is_unit(), "readers get the batches of a unit");
+        let times = (i64::MIN, i64::MAX);
+        BatchView { header, bytes, start: Offset(0), end: Offset(u64::MAX), times, codec: None }
     }
 
-    /// Wraps a batch in the tail cache, which was checked when written. `None` if its header is corrupt.
+    pub(super) fn unpacked_from(self, codec: Codec) -> BatchView {
+        BatchView { codec: Some(codec), ..self }
+    }
+
+    /// Wraps a plain batch in the tail cache, which was checked when written. `None` if it is not one.
     pub(crate) fn of_cached(bytes: View) -> Option<BatchView> {
-        Some(BatchView::checked(BatchHeader::read(&bytes).ok()?, bytes))
+        Some(BatchView::checked(BatchHeader::read(&bytes).ok().filter(|it| !it.is_unit())?, bytes))
     }
 
     /// Copies and verifies a batch (header and body) that was stored outside the log.
@@ -56,6 +64,9 @@ impl BatchView {
         let header = check_batch(bytes)?;
         if bytes.len() != header.len as usize {
             return Err(Malformed::Impossible { field: "bytes after the batch", value: bytes.len() as u64 });
+        }
+        if header.is_unit() {
+            return Err(Malformed::Impossible { field: "batch kind", value: bytes[48].into() });
         }
         Ok(BatchView::checked(header, View::of(AlignedBuf::padded(bytes), bytes.len())))
     }
@@ -142,7 +153,7 @@ impl BatchView {
         self.header.end_offset()
     }
 
-    /// Header and body as stored.
+    /// Header and body, as stored without compression.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
@@ -340,6 +351,12 @@ impl<'a> RecordView<'a> {
     }
 }
 
+/// The codec of the unit that `batch` was stored in, if any.
+#[must_use]
+pub fn stored_codec(batch: &BatchView) -> Option<Codec> {
+    batch.codec
+}
+
 /// A copy of `batch` that begins at `start`, and lacks the bytes of the earlier records. None unless `start`
 /// lies inside the batch. Also none for an opaque or malformed batch, which cannot be split.
 #[must_use]
@@ -358,5 +375,6 @@ pub fn cut_before(batch: &BatchView, start: Offset) -> Option<BatchView> {
         }
     }
     let header = BatchHeader { base_offset: start, offset_span: header.offset_span - shift, ..header };
-    Some(BatchView::checked(header.reseal(kept, &mut bytes), View::copy_of(&bytes)))
+    let cut = BatchView::checked(header.reseal(kept, &mut bytes), View::copy_of(&bytes));
+    Some(BatchView { codec: batch.codec, ..cut })
 }

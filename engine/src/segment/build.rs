@@ -8,7 +8,7 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Op, OpenMode};
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
-use crate::record::cut::{Bounds, Piece, cut_expected};
+use crate::record::cut::{Piece, check_piece};
 use crate::record::{BatchHeader, BatchKind, Oldest, RunTimes, Spread};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
@@ -18,7 +18,8 @@ use crate::segment::footer::{Footer, Run, Trailer};
 use crate::segment::read::{SegmentReader, Window, load_trailer};
 
 /// An index entry covers about so many bytes: one read finds a batch. A larger batch gets its own entry, so
-/// that the index tells its size, and a fetch of the batch before it does not read it.
+/// that the index tells its size, and a fetch of the batch before it does not read it. Compressed units count
+/// with their unpacked bytes, which bounds the memory that reading an entry takes.
 pub(crate) const ENTRY_BYTES_MIN: u32 = 64 << 10;
 
 /// Bytes of a footer that are checked at a time, and of a promotion's copies that are written at a time.
@@ -45,6 +46,7 @@ pub(crate) struct IndexBuilder {
     /// The times of the last entry's own batches.
     entry_oldest: Oldest,
     entry_newest_ms: i64,
+    entry_unpacked_bytes: u32,
 }
 
 impl IndexBuilder {
@@ -79,15 +81,17 @@ impl IndexBuilder {
         (run.min_timestamp_ms, run.max_timestamp_ms) = self.times.finish();
         run.bytes += u64::from(stride);
         run.records += u64::from(header.record_count);
+        let unpacked_bytes = header.unpacked_len().next_multiple_of(8);
         let continues = |entry: &IndexEntry| {
-            entry.bytes < ENTRY_BYTES_MIN
-                && stride <= ENTRY_BYTES_MIN
+            self.entry_unpacked_bytes < ENTRY_BYTES_MIN
+                && unpacked_bytes <= ENTRY_BYTES_MIN
                 && entry.position + u64::from(entry.bytes) == position
         };
         if !self.open || !self.footer.entries.last().is_some_and(continues) {
             self.open = true;
             self.entry_oldest = Oldest::default();
             self.entry_newest_ms = i64::MIN;
+            self.entry_unpacked_bytes = 0;
             run.entry_count += 1;
             self.footer.entries.push(IndexEntry {
                 base_offset: header.base_offset,
@@ -96,6 +100,7 @@ impl IndexBuilder {
                 max_timestamp_ms: i64::MIN,
                 bytes: 0,
                 batches: 0,
+                expansion: 0,
                 spread: Spread::UNKNOWN,
                 behind_s: 0,
             });
@@ -105,6 +110,8 @@ impl IndexBuilder {
         entry.max_timestamp_ms = run.max_timestamp_ms;
         entry.bytes += stride;
         entry.batches += 1;
+        self.entry_unpacked_bytes += unpacked_bytes;
+        entry.set_expansion(self.entry_unpacked_bytes);
         if header.record_count > 0 || header.kind == BatchKind::Opaque {
             self.oldest.add(header.max_timestamp_ms, header.spread);
             self.entry_oldest.add(header.max_timestamp_ms, header.spread);
@@ -369,10 +376,9 @@ pub(crate) async fn check_segment(
     let mut window = Window::default();
     let (entries, runs) = footer.in_file_order(is_removed);
     for (at, (entry, run)) in entries.iter().zip(runs).enumerate() {
-        let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
         let bytes = reader.entry_bytes(&mut window, entry, &entries[at + 1..]).await?;
         let piece = Piece { bytes, position: entry.position };
-        cut_expected(&piece, &entry.expected(), &bounds, &mut Vec::new()).map_err(ReadFault::from)?;
+        check_piece(&piece, &entry.expected(), run.partition).map_err(ReadFault::from)?;
     }
     Ok(())
 }

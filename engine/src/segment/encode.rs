@@ -107,6 +107,7 @@ mod tests {
             batches: 1,
             spread: Default::default(),
             behind_s: 0,
+            expansion: 0,
         };
         let footer = Footer { runs: (0..runs).map(run).collect(), entries: (0..runs).map(entry).collect() };
         let mut trailer = trailer();

@@ -381,6 +381,7 @@ pub(super) mod tests {
             position,
             spread: Spread(3),
             behind_s: 2,
+            expansion: 0,
             max_timestamp_ms: 5,
             bytes: 1000,
             batches: 2,

@@ -5,8 +5,8 @@ use thalweg_io::priority::stretches;
 use thalweg_io::{BLOCK, View};
 
 use crate::ids::{Offset, PartitionId};
-use crate::record::BatchView;
 use crate::record::cut::{Bounds, Piece, cut_expected};
+use crate::record::{BatchHeader, BatchView};
 use crate::segment::build::{IndexBuilder, SegmentIdentity};
 use crate::segment::encode::encode_footer;
 use crate::segment::entry::IndexEntry;
@@ -37,8 +37,13 @@ impl SegmentImage {
 
     /// Adds the next batch of the run.
     pub fn add(&mut self, batch: &BatchView) {
-        self.index.add(batch.header(), self.taken + self.bytes.len() as u64);
-        stretches(batch.bytes()).for_each(|stretch| self.bytes.extend_from_slice(stretch));
+        self.add_stored(batch.header(), batch.bytes());
+    }
+
+    /// As [`add`](Self::add), for a batch or unit that a `Packer` has returned.
+    pub fn add_stored(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        self.index.add(header, self.taken + self.bytes.len() as u64);
+        stretches(bytes).for_each(|stretch| self.bytes.extend_from_slice(stretch));
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
     }
 
@@ -112,7 +117,7 @@ mod tests {
     use super::*;
     use crate::ids::{FileNumber, LeaderEpoch, ShardId};
     use crate::manifest::SegmentKind;
-    use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
+    use crate::record::{BATCH_HEADER_BYTES, BatchKind};
     use crate::segment::{TRAILER_BYTES, decode_footer};
 
     fn batch(partition: u32, base: u64, span: u32, len: usize) -> BatchView {

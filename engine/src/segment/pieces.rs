@@ -131,6 +131,7 @@ mod tests {
             blocks.add(&IndexEntry {
                 spread: Default::default(),
                 behind_s: 0,
+                expansion: 0,
                 base_offset,
                 end_offset,
                 position,

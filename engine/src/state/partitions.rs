@@ -12,6 +12,7 @@ use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
+use crate::record::cut::Expected;
 use crate::record::{Spread, TimeRange};
 use crate::state::replica::ReplicaState;
 use crate::state::runs::{RunRef, Runs};
@@ -27,6 +28,8 @@ pub(crate) struct TailEntry {
     pub spread: Spread,
     pub span: u32,
     pub len: u32,
+    /// The bytes that a reader gets for it. It exceeds `len` exactly if the batch is a compressed unit.
+    pub unpacked_len: u32,
 }
 
 /// The highest arrival that an unsealed batch has recorded. A [`TailEntry`] has no room for its own.
@@ -49,6 +52,14 @@ impl TailEntry {
         times.may_overlap(self.max_timestamp_ms, self.spread)
     }
 
+    pub(crate) fn is_unit(&self) -> bool {
+        self.unpacked_len != self.len
+    }
+
+    pub(crate) fn expected(&self) -> Expected {
+        Expected { base: self.base_offset, end: self.end_offset(), batches: 1 }
+    }
+
     pub(crate) fn end_offset(&self) -> Offset {
         self.base_offset.plus(u64::from(self.span))
     }
@@ -56,8 +67,8 @@ impl TailEntry {
 
 impl From<&Placed> for TailEntry {
     fn from(placed: &Placed) -> TailEntry {
-        let Placed { base_offset, position, max_timestamp_ms, spread, span, len, .. } = *placed;
-        TailEntry { base_offset, position, max_timestamp_ms, spread, span, len }
+        let Placed { base_offset, position, max_timestamp_ms, spread, span, len, unpacked_len, .. } = *placed;
+        TailEntry { base_offset, position, max_timestamp_ms, spread, span, len, unpacked_len }
     }
 }
 

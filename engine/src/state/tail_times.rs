@@ -62,6 +62,7 @@ mod tests {
                     spread: Default::default(),
                     span: 1,
                     len: 1,
+                    unpacked_len: 1,
                 }
             }));
             for wanted in 0..1000 {

@@ -29,6 +29,7 @@ pub(crate) struct Placed {
     pub epoch: LeaderEpoch,
     pub position: WalPosition,
     pub len: u32,
+    pub unpacked_len: u32,
     pub max_timestamp_ms: i64,
     pub spread: Spread,
     pub arrival_ms: Option<i64>,

@@ -446,6 +446,7 @@ pub(crate) fn read_group(
             epoch: batch.leader_epoch,
             position: WalPosition(start.0 + position as u64),
             len: batch.len,
+            unpacked_len: batch.unpacked_len(),
             max_timestamp_ms: batch.max_timestamp_ms,
             spread: batch.spread,
             arrival_ms: batch.arrival_ms(),

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use thalweg::internal::manifest::{Manifest, decode_edit};
-use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use thalweg::internal::record::{
+    BATCH_HEADER_BYTES, BatchHeader, BatchKind, Codec, RecordRefs, check_batch, unpack,
+};
 use thalweg::internal::segment::{IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::internal::superblock::Superblock;
 use thalweg::internal::wal::control::{Control, read_settings};
@@ -40,7 +42,12 @@ fn batches() -> Vec<Vec<u8>> {
         }
     }
     assert!(found.len() > 8);
+    found.extend([Codec::Lz4, Codec::Zstd].map(unit));
     found
+}
+
+fn unit(codec: Codec) -> Vec<u8> {
+    specimen::units::pack(codec, 4096, &specimen::units::batches()[..4]).remove(0)
 }
 
 fn look_into(header: &BatchHeader, bytes: &[u8]) {
@@ -48,6 +55,10 @@ fn look_into(header: &BatchHeader, bytes: &[u8]) {
     match header.kind {
         BatchKind::Control => drop(Control::decode(header, bytes)),
         BatchKind::Opaque => {}
+        BatchKind::Unit(_) => {
+            let batches = unpack(header, &bytes[..header.len as usize]).unwrap_or_default();
+            batches.iter().for_each(|it| look_into(&check_batch(it.bytes()).unwrap(), it.bytes()));
+        }
         BatchKind::Records => walk(body, header.record_count, header.offset_span),
     }
     let _ = (header.end_offset(), header.stride());
@@ -93,6 +104,20 @@ fn whole_batches() {
         let _ = BatchHeader::read(&batch);
         if let Ok(header) = check_batch(&batch) {
             look_into(&header, &batch);
+        }
+    });
+}
+
+#[test]
+fn compressed_units() {
+    fuzz("compressed_units", |dice| {
+        let mut unit = unit(if dice.coin() { Codec::Lz4 } else { Codec::Zstd });
+        let len = unit.len();
+        dice.mutate(&mut unit, len);
+        let len = length_at(&unit, 4);
+        seal(&mut unit, 0, 4, len);
+        if let Ok(header) = check_batch(&unit) {
+            look_into(&header, &unit);
         }
     });
 }

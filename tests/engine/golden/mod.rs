@@ -6,6 +6,7 @@
 
 mod replicas;
 mod show;
+mod units;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -31,6 +32,9 @@ fn golden(name: &str) -> Vec<u8> {
 fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
     let first = specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes));
     let first = first.chain([("segment_v4.bin".to_owned(), specimen::segment_with_spreads())]);
+    // A new release of a codec may compress differently, so this file is made only if it is missing.
+    let units = std::fs::read(place("segment_units_v4.bin")).unwrap_or_else(|_| specimen::units::segment());
+    let first = first.chain([("segment_units_v4.bin".to_owned(), units)]);
     let third = specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes));
     let first = first.chain(specimen::tiered_trim().map(|(name, bytes)| (format!("{name}_v4.bin"), bytes)));
     first.chain(third).chain([("manifest_statement_v4.bin".to_owned(), specimen::manifest_of_statements())])
@@ -210,6 +214,7 @@ fn an_independent_reader_notices_damage() {
         ("wal_v1.bin", 30),
         ("wal_v1.bin", 4096 + 96 + 70),
         ("segment_v1.bin", 70),
+        ("segment_units_v4.bin", 70),
         ("promoted_v1.bin", 4096 + 20),
     ];
     for (name, at) in places {

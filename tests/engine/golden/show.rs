@@ -6,7 +6,7 @@ use std::fmt::{Display, Write};
 use thalweg::PartitionConfig;
 use thalweg::internal::manifest::{Change, SegmentKind, TieredPrefix, decode_edit};
 use thalweg::internal::record::{
-    BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, Spread, check_batch,
+    BATCH_HEADER_BYTES, BatchHeader, BatchKind, Packing, RecordRefs, Spread, check_batch, unpack,
 };
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::internal::superblock::Superblock;
@@ -183,7 +183,7 @@ impl Lines {
             record_count = header.record_count,
             base_timestamp = header.base_timestamp_ms,
             max_timestamp = header.max_timestamp_ms,
-            holds = quoted(format!("{:?}", header.kind).to_lowercase())
+            holds = quoted(format!("{:?}", header.kind).to_lowercase().split('(').next().expect("a name"))
         );
         self.times(header.max_timestamp_ms, header.spread);
         let body = &bytes[BATCH_HEADER_BYTES..header.len as usize];
@@ -191,6 +191,19 @@ impl Lines {
             BatchKind::Records => self.records(&header, body)?,
             BatchKind::Opaque => line!(self, "opaque", body = text(body)),
             BatchKind::Control => self.control(&Control::decode(&header, bytes)?),
+            BatchKind::Unit(Packing { codec, unpacked_len, oldest_batch_ms }) => {
+                let codec = quoted(format!("{codec:?}").to_lowercase());
+                line!(
+                    self,
+                    "unit",
+                    codec = codec,
+                    unpacked_len = unpacked_len,
+                    oldest_batch = oldest_batch_ms
+                );
+                for batch in unpack(&header, &bytes[..header.len as usize])? {
+                    self.batch(0, batch.bytes())?;
+                }
+            }
         }
         Ok(header)
     }

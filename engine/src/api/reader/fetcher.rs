@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use thalweg_io::View;
+
 use super::GROWTH;
 use crate::api::partition::ShardLink;
 use crate::api::ticket::Ticket;
@@ -212,7 +214,9 @@ impl Fetcher {
             self.pending.clear();
         }
         self.careful = false;
-        self.streak = if found.unchecked.is_empty() { 0 } else { self.streak.saturating_add(1) };
+        let is_from_disk =
+            found.unchecked.first().is_some_and(|it| !matches!(it.piece.bytes, View::Cache(_)));
+        self.streak = if is_from_disk { self.streak.saturating_add(1) } else { 0 };
         self.ahead.take_if(|_| self.streak == 0);
         self.buffered.extend(found.batches);
         self.unchecked.extend(found.unchecked);

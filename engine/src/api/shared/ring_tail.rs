@@ -1,5 +1,6 @@
 //! Picks one partition's batches out of a shard's ring.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use thalweg_io::shared::RingReader;
@@ -7,7 +8,7 @@ use thalweg_io::{Nanos, monotonic};
 
 use crate::ids::{GroupNumber, Offset, PartitionId};
 use crate::mailbox::fetch::ReadLevel;
-use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView};
+use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView, check_batch, unpack};
 use crate::wal::control::Control;
 use crate::wal::replica::AnyControl;
 
@@ -23,8 +24,8 @@ pub(super) struct RingTail {
     ring: Arc<RingReader>,
     check_writer_at: Nanos,
     position: u64,
-    /// The batch before `position`. It is copied and checked while the writer syncs it.
-    held: Option<BatchView>,
+    /// The batch before `position`, or the rest of that unit. It is copied and checked during its sync.
+    held: VecDeque<BatchView>,
     buffer: Vec<u8>,
     /// The ring's committed position before the last poll.
     committed: u64,
@@ -32,7 +33,8 @@ pub(super) struct RingTail {
 
 impl RingTail {
     pub(super) fn new(ring: Arc<RingReader>, position: u64) -> RingTail {
-        RingTail { ring, check_writer_at: Nanos(0), position, held: None, buffer: Vec::new(), committed: 0 }
+        let held = VecDeque::new();
+        RingTail { ring, check_writer_at: Nanos(0), position, held, buffer: Vec::new(), committed: 0 }
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -85,14 +87,14 @@ impl RingTail {
         level: ReadLevel,
     ) -> Result<Option<BatchView>, NeedsFiles> {
         loop {
-            if self.held.is_none() {
-                self.held = self.copy_next(partition)?;
+            if self.held.is_empty() {
+                self.held = self.copy_next(partition)?.into();
             }
             let is_visible = |batch: &mut BatchView| {
                 (level == ReadLevel::Accepted && batch.header().kind != BatchKind::Control)
                     || self.position <= self.ring.committed()
             };
-            let Some(batch) = self.held.take_if(is_visible) else { return Ok(None) };
+            let Some(batch) = self.held.pop_front_if(is_visible) else { return Ok(None) };
             if batch.header().kind == BatchKind::Control {
                 match AnyControl::decode(batch.header(), batch.bytes()) {
                     Ok(AnyControl::Catalog(Control::Delete { .. }) | AnyControl::Replica(_)) | Err(_) => {
@@ -108,7 +110,7 @@ impl RingTail {
         }
     }
 
-    fn copy_next(&mut self, wanted: PartitionId) -> Result<Option<BatchView>, NeedsFiles> {
+    fn copy_next(&mut self, wanted: PartitionId) -> Result<Vec<BatchView>, NeedsFiles> {
         let ring = &*self.ring;
         let written = ring.written();
         while self.position < written {
@@ -128,9 +130,10 @@ impl RingTail {
             if partition == wanted.0 {
                 self.buffer.resize(stride as usize, 0);
                 ring.read(at, &mut self.buffer).map_err(|_| NeedsFiles)?;
-                return BatchView::read(&self.buffer[..len]).map(Some).map_err(|_| NeedsFiles);
+                let header = check_batch(&self.buffer[..len]).map_err(|_| NeedsFiles)?;
+                return unpack(&header, &self.buffer[..header.len as usize]).map_err(|_| NeedsFiles);
             }
         }
-        Ok(None)
+        Ok(Vec::new())
     }
 }

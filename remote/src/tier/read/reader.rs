@@ -318,7 +318,12 @@ impl Reader {
         let within = self.requests_for(object, run, entries);
         let rest = &entries[entries.partition_point(|each| !reaches(each, from)).min(entries.len() - 1)..];
         // The fetch may begin at the end of the first entry.
-        let wanted = in_pieces(rest, u64::from(rest[0].bytes) + u64::from(bytes_max)).next().unwrap_or(rest);
+        let mut unpacked = 0;
+        let fitting = rest[1..].iter().take_while(|entry| {
+            unpacked += u64::from(entry.unpacked_bytes_max());
+            unpacked <= u64::from(bytes_max)
+        });
+        let wanted = &rest[..=fitting.count()];
         let range = range_of(wanted);
         let check = |bytes: Bytes| ranges::cut_all(&bytes, range.start, run.partition, wanted);
         let batches = self.0.cache.decode(object.meta.file, range.clone(), &within, need, check).await?;
