@@ -50,12 +50,13 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// directory is created only for a log that has never had one.
 ///
 /// Reads of records that have left the disk fail, and a `trim` reaches the store later.
-/// [`Engine::close`] gives up after 10 s without an upload, and the records stay on disk.
+/// [`Engine::close`] gives up when no byte has moved for 10 s, and the records stay on disk.
 ///
 /// Appends go on until the backlog reaches `backlog_bytes_max` of the [`TierConfig`],
 /// which is checked at least every 2 s. Appends to the partitions that have a backlog then wait, and so do
 /// their flushes. An atomic append waits as a whole, and an appender fills its buffer. `try_submit` and
-/// `within` refuse. Other partitions go on, unless they follow an atomic append that waits.
+/// `within` refuse. Other partitions go on, unless they follow an atomic append that waits. The waiting
+/// appends may hold 1 GiB, and further ones fail.
 ///
 /// The wait ends when uploads or a deletion shrink the backlog, or when the log is closed, which stores the
 /// waiting appends. If another log has taken the store over, they fail with `NotOwner` instead.

@@ -101,7 +101,9 @@ pub fn upload(log: &Log) -> Result<(), TierError> {
         })
     });
     let uploaded = uploading.and_then(|task| block_on(task).ok());
-    uploaded.unwrap_or(Err(TierError::Stopped)).map_err(|error| explain(log, error))
+    uploaded.unwrap_or(Err(TierError::Stopped)).map_err(|error| explain(log, error))?;
+    // With nothing to upload, a former owner sends no request that the store could refuse.
+    log.tiered_refusal().map_or(Ok(()), |reason| Err(TierError::NotOwner(reason)))
 }
 
 /// Applies `store_retention`, deletions and compaction to the store now, and blocks until that is done.

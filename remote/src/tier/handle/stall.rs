@@ -74,7 +74,7 @@ mod tests {
     async fn gives_up(link: Link) -> (u64, String) {
         let store = Hooked::new(std::sync::Arc::new(Memory::default()), link);
         let store = RetryingStore::new(store, RetryConfig::default()).unwrap();
-        let (shared, began) = (Shared::new(None), Instant::now());
+        let (shared, began) = (Shared::new("memory:", None, None), Instant::now());
         tokio::select! {
             _ = shared.pace.progress.watch(store.create("a", "b".into())) => panic!("the upload ended first"),
             error = stalled(&store, &shared) => (began.elapsed().as_secs(), error.to_string()),
