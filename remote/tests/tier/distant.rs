@@ -12,7 +12,7 @@ use crate::tier::faults::put_through_everything;
 use crate::tier::single;
 use crate::tier::world::{World, asked, new_folder};
 
-/// Catalog steps in the store: more than lie between two snapshots.
+/// Versions of the manifest: more than lie between two snapshots.
 const STEPS: u64 = 300;
 
 /// A closed log with records 300 to 1000 of `a`, and a long catalog in the store.
@@ -42,10 +42,12 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
     world.open();
     world.fill("a", 1000, 1100);
     world.flush();
+    // The deletions after a snapshot would count as the step's requests.
+    world.run_maintenance();
+    assert!(world.catalog().number + 1 - world.catalog().snapshot < 16, "the step is no snapshot");
     let before = store.requests();
     runtime.block_on(world.tier().trim(world.partition("a").id(), Offset(STEPS + 1))).unwrap();
     let step = store.requests() - before;
-    // A snapshot may have let old steps go, so the listing may have become shorter.
     runtime.block_on(store.far.list("catalog/", "", usize::MAX)).unwrap();
     let listing = store.requests() - before - step;
     assert!(listing <= pages, "{listing} requests for one listing");
@@ -77,7 +79,7 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
 fn a_long_catalog_works_with_unordered_listings() {
     let runtime = Runtime::new().unwrap();
     // Three pages with names, and an empty one.
-    every_command_sees_the_whole_catalog(&runtime, &runtime.block_on(Distant::unordered(120)), 4);
+    every_command_sees_the_whole_catalog(&runtime, &runtime.block_on(Distant::unordered(11)), 4);
 }
 
 #[test]

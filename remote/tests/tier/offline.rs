@@ -12,7 +12,7 @@ use thalweg::{
     SharedReader,
 };
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
-use thalweg_remote::internal::tiered::attach_store;
+use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder, Operation, StoreError, StoreFuture};
 use thalweg_remote::{Archive, upload};
 use tokio::sync::Semaphore;
@@ -79,9 +79,9 @@ impl Device {
     }
 
     fn open(&self) -> Engine {
-        let mut engine = Engine::open(Config::small(&self.data)).unwrap();
-        attach_store(&mut engine, &self.url(), self.store.clone(), asked()).unwrap();
-        engine
+        let mut attachment = Attachment::new(&self.data, &self.url(), asked()).unwrap();
+        attachment.store = self.store.clone();
+        attachment.open(|| Engine::open(Config::small(&self.data))).unwrap()
     }
 
     fn archived(&self) -> Vec<u64> {
