@@ -36,7 +36,7 @@ AREAS = {
     "recovery": Area("thalweg-tests", "--test suites", RECOVERY),
     "crash": Area("thalweg-tests", "--test suites", CRASH, "mkfs.ext4 mkfs.xfs"),
     "raft": Area("thalweg-raft", "--lib --test raft", uses="xz"),
-    "remote": Area("thalweg-remote", "--lib --test suites", uses="etcd stores strace xz"),
+    "remote": Area("thalweg-remote", "--lib --test suites --test device", uses="etcd stores strace xz"),
     "cluster": Area("thalweg-cluster", "--lib --test replication"),
     "broker": Area("thalweg-broker", "--lib --test suites --test simulation"),
     "cli": Area("", "--bin thalweg --test cli", uses="etcd kcat openssl strace xz"),

@@ -28,6 +28,7 @@ THALWEG_KILLS            50      cycles of kill -9 on each backend
 THALWEG_READER_FAULTS    1000    kills of a reader in another process, and of its writer
 THALWEG_VIEW_SEEDS       100     runs of a view beside compaction and truncation
 THALWEG_ARCHIVE_SEEDS    +100    runs of readers in other processes beside changes in the store
+THALWEG_DEVICE_SEEDS     +20     years of a device that logs to a bucket
 THALWEG_FUSE_STATES      3000    disk states after a power cut on FUSE
 THALWEG_BLOCK_IMAGES     500     images of ext4, and of XFS
 THALWEG_LIVE_CUTS        20      power cuts under a running engine
