@@ -92,12 +92,15 @@ typedef enum {
   // An earlier append was refused, and the program has not taken its completion. A retry does not store
   // the missing records: call `thalweg_resume_with_mark`, and append them again.
   THALWEG_STATUS_LOST = -11,
-  // A read or the object store has failed for a reason that may pass, such as a lack of file descriptors
-  // or an outage. Retry a read with a new reader.
+  // A read or the object store has failed for a reason that may pass, such as a lack of file descriptors,
+  // an outage or a revoked key. Retry a read with a new reader.
   THALWEG_STATUS_UNAVAILABLE = -12,
   // The log has refused an appender's record, as on a full disk, and stores none after it. The call's
   // `offset` or `end` gets the first missing offset. Close the appender, and go on in a new one.
   THALWEG_STATUS_STOPPED = -13,
+  // The directory does not own its object store: it is a copy or a restored backup, or another directory
+  // has taken the store. Call `thalweg_take_over_store` or `thalweg_give_up_store`.
+  THALWEG_STATUS_NOT_OWNER = -14,
 } ThalwegStatus;
 
 // How serious a message of the engine is. The values are those of syslog.
@@ -217,6 +220,10 @@ typedef struct {
   // If it is an error, `thalweg_error_message` describes it.
   ThalwegStatus status;
 } ThalwegCompletion;
+
+// Receives the lost offsets of a partition, from `start` up to but excluding `end`. The name is valid until
+// it returns. It must not throw, jump or close the log.
+typedef void (*ThalwegLossCallback)(void *context, const char *partition, uint64_t start, uint64_t end);
 
 // Where the records of a tiered partition are.
 typedef struct {
@@ -434,8 +441,10 @@ ThalwegStatus thalweg_open(const char *directory, uint32_t flags, ThalwegLog **l
 
 // As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
 //
-// `store=URL` gives the log an object store or a directory for its `tiered` partitions, with settings such
-// as `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers.
+// `store=URL` gives the log an object store or a directory to upload to, with settings such as
+// `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers. With
+// `recover=true`, an empty directory resumes the log that is in the store, and takes the store over. It
+// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. Any other directory opens as usual.
 //
 // # Safety
 // `directory` and `settings` are C strings.
@@ -453,8 +462,8 @@ ThalwegStatus thalweg_prepare(const ThalwegLog *log);
 // Refuses further appends, stores and uploads the earlier ones, and finishes the maintenance that is due.
 // Maintenance gets 10 s, or longer for a rewrite that began within a minute of the opening.
 //
-// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` means that all
-// records are on disk, but the object store lacks some.
+// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` and
+// `THALWEG_STATUS_NOT_OWNER` mean that all records are on disk, but the object store lacks some.
 ThalwegStatus thalweg_close(ThalwegLog *log);
 
 // As `thalweg_close`, but maintenance and uploads get `timeout_ms`, unless that is negative. Queued appends
@@ -470,6 +479,9 @@ ThalwegStatus thalweg_create(const ThalwegLog *log, const char *name, ThalwegPar
 // As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
 // An existing one takes each value that differs from the one that the program last stated, and keeps
 // the omitted settings. `shard=N` chooses the shard of a new partition.
+//
+// In a log with a store, a new partition is `tiered` unless it opts out, and must state `tiered` if it
+// states a `retention`.
 //
 // # Safety
 // `name` and `settings` are C strings.
@@ -741,8 +753,8 @@ void thalweg_reader_free(ThalwegReader *reader);
 // `url` is a C string.
 ThalwegStatus thalweg_open_archive(const char *url, ThalwegLog **log);
 
-// Uploads the durable records of all tiered partitions now, and waits for that. During an outage, it returns
-// `THALWEG_STATUS_UNAVAILABLE` after about 90 s.
+// Uploads the tiered partitions now, with their settings, and waits for that. It returns
+// `THALWEG_STATUS_UNAVAILABLE` if the store refuses, or if no byte has moved for 10 s.
 ThalwegStatus thalweg_upload(const ThalwegLog *log);
 
 // Applies `store_retention`, deletions and compaction to the store now, and waits for that. Otherwise this
@@ -750,8 +762,19 @@ ThalwegStatus thalweg_upload(const ThalwegLog *log);
 ThalwegStatus thalweg_maintain_store(const ThalwegLog *log);
 
 // Calls `callback` with each field of the uploads' status as `NAME=JSON`, such as `backlog_bytes=0` and
-// `last_failure=null`. It sends no request, and the backlog is up to 2 s old.
+// `is_owner=true`. `last_failure` says why uploads wait. It sends no request, and the backlog is up to 2 s
+// old.
 ThalwegStatus thalweg_store_status(const ThalwegLog *log, ThalwegTextCallback callback, void *context);
+
+// Makes this directory the owner of its store, and waits for that. The previous owner can no longer upload.
+// Where the disk and the store differ, the store's records stay, and `callback` gets each range that is
+// lost. Open the partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
+ThalwegStatus thalweg_take_over_store(const ThalwegLog *log, ThalwegLossCallback callback, void *context);
+
+// Goes on without the store, and sends it no request. `callback` gets each range that is only in the store.
+// The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
+// this store, and one with another URL makes the partitions tiered again.
+ThalwegStatus thalweg_give_up_store(const ThalwegLog *log, ThalwegLossCallback callback, void *context);
 
 // Gets which of the partition's records are on disk, and which in the store.
 ThalwegStatus thalweg_describe_store(const ThalwegPartition *partition, ThalwegStoreInfo *info);

@@ -74,6 +74,6 @@ int main(int argc, char **argv) {
     IS(thalweg_give_up_store(second, add_loss, lost), OK);
     assert(!strcmp(lost, "events 1..2;events 0..1;"));
     IS(append_at(second, 3), OK);
-    FAILS(thalweg_give_up_store(second, add_loss, lost), INVALID, "no object store");
+    FAILS(thalweg_upload(second), INVALID, "no object store");
     return thalweg_close(second);
 }
