@@ -10,7 +10,7 @@ use thalweg_broker::client::Isolation;
 use crate::records::entry::{Entry, JsonRecord};
 use crate::records::framing::Framing;
 use crate::records::loss::Loss;
-use crate::records::trimmed::reach;
+use crate::records::trimmed::{how_to_read_disk, reach};
 use crate::terminal::errors::WithHint;
 use crate::terminal::output::{Out, warn};
 use crate::values::number;
@@ -99,9 +99,8 @@ impl Place {
 
     /// The offset it means in a partition, which must have it.
     pub(crate) fn resolve(self, partition: &Partition, info: &mut PartitionInfo) -> anyhow::Result<Offset> {
-        let (local_start, end) = (info.local_start, info.flushed);
-        reach(partition, info, Offset(self.nearest(0..end.0)))
-            .hint(format!("to go on without the records in the store, add `--from {local_start}`"))?;
+        let end = info.flushed;
+        reach(partition, info, Offset(self.nearest(0..end.0))).hint(how_to_read_disk(info))?;
         let (name, log_start) = (&info.name, info.log_start);
         match self {
             Place::Offset(wanted) if wanted < log_start.0 => {

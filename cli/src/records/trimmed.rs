@@ -51,6 +51,20 @@ pub(crate) fn explain(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
+/// Says how to read only the disk, if a reader has failed because of the store.
+pub(crate) fn offer_disk(error: anyhow::Error, info: &PartitionInfo) -> anyhow::Error {
+    let is_of_store = error.chain().any(|it| matches!(it.downcast_ref(), Some(FetchError::History { .. })));
+    if is_of_store && info.local_start < info.flushed {
+        error.context(Hint(how_to_read_disk(info)))
+    } else {
+        error
+    }
+}
+
+pub(crate) fn how_to_read_disk(info: &PartitionInfo) -> String {
+    format!("to go on without the records in the store, add `--from {}`", info.local_start)
+}
+
 /// Tiered storage may have the records that a command needs, and it does not know the store.
 #[derive(Debug, thiserror::Error)]
 #[error(

@@ -37,7 +37,11 @@ fn a_former_key_is_refused_with_the_current_one_in_every_source() {
 
 #[test]
 fn a_removed_key_is_refused_with_what_replaces_it() {
-    let ran = Home::new().run("config show --set store.requests.bytes_per_second_min=1");
+    let home = Home::new();
+    home.write("config.toml", "");
+    let ran = home.run("config show --set tier.backlog_age_max_ms=1");
+    ran.fails(1, &["remove it", "tier.backlog_bytes_max"]);
+    let ran = home.run("config show --set store.requests.bytes_per_second_min=1");
     ran.fails(1, &["remove it", "store.requests.timeout_ms"]);
 }
 

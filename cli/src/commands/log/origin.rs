@@ -158,14 +158,14 @@ impl Origin {
         if let (Access::Shared(reader), None) = (&mut self.access, end_time) {
             let before = reader.skipped();
             reader.seek(from).map_err(|error| trimmed::explain(error.into()))?;
-            visit_all(name, &mut *reader, visit)?;
+            visit_all(&self.info, &mut *reader, visit)?;
             return Ok(reader.skipped() - before);
         }
         // Later uploads extend an archive's partition.
         let end = if self.info.config.compact { Offset(u64::MAX) } else { self.info.flushed };
         let reader = self.partition()?.read(from).until(end_time.unwrap_or(ReadFrom::Offset(end))).to_end();
         let mut reader = if self.trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
-        visit_all(name, &mut reader, visit)?;
+        visit_all(&self.info, &mut reader, visit)?;
         Ok(reader.skipped())
     }
 
@@ -184,12 +184,13 @@ impl Origin {
 type VisitBatch<'a> = dyn FnMut(&BatchView) -> anyhow::Result<ControlFlow<()>> + 'a;
 
 fn visit_all<E: std::error::Error + Send + Sync + 'static>(
-    name: &str,
+    info: &PartitionInfo,
     batches: impl Iterator<Item = Result<BatchView, E>>,
     visit: &mut VisitBatch<'_>,
 ) -> anyhow::Result<()> {
     for batch in batches {
-        let batch = batch.with_context(|| format!("cannot read {name:?}")).map_err(trimmed::explain)?;
+        let batch = batch.with_context(|| format!("cannot read {:?}", info.name));
+        let batch = batch.map_err(|error| trimmed::offer_disk(trimmed::explain(error), info))?;
         if visit(&batch)?.is_break() {
             break;
         }
