@@ -168,10 +168,13 @@ impl Attachment {
         }
     }
 
-    /// Makes the directory refuse tiered appends, also after a crash.
+    /// Makes the directory refuse tiered appends, also after a crash. With a loss to report, it must not
+    /// become the owner at its next opening, as a displaced directory does once the store agrees.
     fn disown(&self) -> Result<(), OpenError> {
-        let role = self.record()?.map(|it| it.role).filter(|it| *it == StoreRole::Copy);
-        let record = StoreRecord { url: self.url.clone(), role: role.unwrap_or(StoreRole::Displaced) };
+        let is_copy = self.record()?.is_some_and(|it| it.role == StoreRole::Copy);
+        let has_loss = small_file::exists(&self.data_dir, LOSS_NAME);
+        let role = if is_copy || has_loss { StoreRole::Copy } else { StoreRole::Displaced };
+        let record = StoreRecord { url: self.url.clone(), role };
         record.write(&self.data_dir).map_err(failed_at(self.data_dir.join(STORE_NAME)))
     }
 
@@ -196,15 +199,17 @@ impl Attachment {
 
     fn apply(&self, log: &Log, mut plan: Acceptance) -> Result<(), OpenError> {
         block_on(plan.fence())?;
-        if plan.root().number > 0 {
-            self.disown()?;
-        }
         if !plan.lost().is_empty() {
+            warn_of(plan.lost());
             let mut lost =
                 [&self.read_file::<Vec<Held>>(LOSS_NAME)?.unwrap_or_default(), plan.lost()].concat();
             lost.sort_by_key(|it| (it.partition.clone(), it.from, it.to));
             lost.dedup();
             self.write_file(LOSS_NAME, &serde_json::to_vec(&lost).expect("it is plain data"))?;
+        }
+        // An empty store replaces no partition, and would look like a missing mount to any but its owner.
+        if plan.root().number > 0 {
+            self.disown()?;
         }
         block_on(plan.apply())?;
         self.resume_tiering(log)?;
@@ -217,8 +222,7 @@ impl Attachment {
     /// # Errors
     /// [`OpenError::Io`].
     pub fn take_loss(&self) -> Result<Vec<Held>, OpenError> {
-        let lost: Vec<Held> = self.read_file(LOSS_NAME)?.unwrap_or_default();
-        warn_of(&lost);
+        let lost = self.read_file(LOSS_NAME)?.unwrap_or_default();
         self.remove_file(LOSS_NAME).map(|()| lost)
     }
 

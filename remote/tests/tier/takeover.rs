@@ -324,6 +324,30 @@ fn only_the_records_that_differ_are_lost_also_after_a_failure_at_any_request() {
 }
 
 #[test]
+fn a_displaced_directory_with_a_loss_stays_refused_until_a_call_has_returned_that() {
+    for requests in (0..).step_by(2) {
+        let (site, left) = (Site::new(), Arc::new(AtomicI64::new(i64::MAX)));
+        site.run("data", "a", 0..1);
+        site.run_offline("data", "a", 1..2);
+        let rival = site.recover("rival", 1);
+        append(&rival, "p", "b", 1..3);
+        rival.close().unwrap();
+        let open = || Engine::open(Config::small(site.path("data")));
+        let engine = site.flaky("data", &left).open(open).unwrap();
+        left.store(requests, Ordering::SeqCst);
+        if let Ok(lost) = take_over(&engine) {
+            assert_eq!(lost, [held("p", 1..2)]);
+            break;
+        }
+        drop(engine);
+        let engine = site.open("data");
+        assert!(is_refused(&engine), "after {requests} requests");
+        assert_eq!(take_over(&engine).unwrap(), [held("p", 1..2)]);
+        assert_eq!(read(&engine, "p"), (0, "abb".to_owned()));
+    }
+}
+
+#[test]
 fn a_trim_that_the_store_lacks_is_no_loss_and_survives_a_takeover() {
     let site = Site::new();
     site.run("data", "a", 0..3);
