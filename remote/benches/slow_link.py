@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Measures how much of what a program sends over a slow uplink ends up in the store.
 
-    unshare -n remote/benches/slow_link.py MINIO MBIT_PER_S [--backlog-mib N] [--runs N] [--run-s S] [--close-s S]
+    unshare -n slow_link.py MINIO MBIT_PER_S [--backlog-mib N] [--runs N] [--run-s S] [--close-s S]
 
-It needs root, `tc`, the Python module, and a network namespace of its own. It adds one namespace for a router
-and one for MinIO. The router limits both directions with `tbf`, and queues up to `--queue-ms`, as a modem does.
+It needs root, `tc`, the Python module, and a network namespace of its own. It adds namespaces for a router
+and for MinIO. The router limits both directions with `tbf`, and queues up to `--queue-ms`, as a modem does.
 "Sent" counts every frame that leaves the program's host, with headers and retransmissions.
 """
 
@@ -40,7 +40,8 @@ def connect(stack: ExitStack, mbit_per_s: float, queue_ms: int) -> int:
     for link, net, pid in ("near", "192.0.2", os.getpid()), ("far", "198.51.100", store):
         shell(router, f"ip link add name {link} type veth peer name eth0 netns {pid}")
         shell(router, f"ip address add {net}.1/24 dev {link}; ip link set {link} up")
-        shell(router, f"tc qdisc add dev {link} root tbf rate {mbit_per_s}mbit burst 16k latency {queue_ms}ms")
+        limit = f"rate {mbit_per_s}mbit burst 16k latency {queue_ms}ms"
+        shell(router, f"tc qdisc add dev {link} root tbf {limit}")
         shell(pid, f"ip address add {net}.2/24 dev eth0; ip link set eth0 gso_max_segs 1 up")
         shell(pid, f"ip link set lo up; ip route add default via {net}.1")
     shell(router, "echo 1 > /proc/sys/net/ipv4/ip_forward")
