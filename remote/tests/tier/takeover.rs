@@ -363,6 +363,27 @@ fn a_trim_that_the_store_lacks_is_no_loss_and_survives_a_takeover() {
 }
 
 #[test]
+fn records_that_the_other_sides_trim_covers_are_named_as_lost() {
+    for trimming in ["first", "second"] {
+        let site = Site::new();
+        site.run("first", "a", 0..3);
+        site.run_offline("first", "a", 3..8);
+        let second = site.recover("second", 1);
+        append(&second, "p", "b", 3..5);
+        let first = site.open("first");
+        let trimmed = if trimming == "first" { &first } else { &second };
+        trimmed.partition("p").unwrap().trim(Offset(5)).wait().unwrap();
+        second.close().unwrap();
+
+        assert_eq!(take_over(&first).unwrap(), [held("p", 3..5)], "the {trimming} directory has trimmed");
+        append(&first, "p", "c", 8..9);
+        upload(&first).unwrap();
+        assert!(read(&first, "p").1.ends_with("aaac"));
+        first.close().unwrap();
+    }
+}
+
+#[test]
 fn an_older_or_emptied_store_is_taken_with_the_records_on_disk() {
     let site = Site::new();
     site.run("data", "a", 0..2);

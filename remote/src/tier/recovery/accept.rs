@@ -255,6 +255,14 @@ impl Acceptance {
             self.lose(&meta.name, unproven.start, unproven.end.min(meta.start));
             self.replaced.push(replacement());
         } else {
+            // If one side has removed all offsets that both may have given out, nothing can be compared.
+            // The other side's records there go too, and no trim was meant for them.
+            if self.is_directory_older && meta.start >= end {
+                self.lose(&meta.name, unproven.start, end);
+            } else if self.is_directory_older {
+                let removed_to = if info.local_start >= end { trimmed.min(end) } else { Offset(0) };
+                self.lose(&meta.name, known_end.max(meta.start), removed_to);
+            }
             // Trimmed records stay trimmed. A log has no holes, so it starts after any that the store lacks.
             let kept_start = meta.start.max(known_start);
             let start = if info.local_start > end { info.local_start } else { kept_start };
