@@ -73,6 +73,19 @@ class FullBacklog(Case):
             log.upload()
             assert next(thalweg.open_archive("store").partition("events").read()).offset == start""")
 
+    def test_a_log_that_has_uploaded_from_a_full_disk_still_owns_its_store(self):
+        self.run_device("""if True:
+            ticks = log.partition("ticks", create=True)
+            log.upload()
+            take_the_rest()
+            for _ in range(50):
+                ticks.append("tick")
+                log.upload()
+            log.close()
+            os.remove("data/filler")
+            with thalweg.open("data", small=True) as log:
+                assert log.partition("ticks").append("tick") == 50""")
+
     def test_an_erasure_says_that_the_disk_is_full(self):
         self.run_device("""if True:
             append(), append()

@@ -13,7 +13,8 @@ use thalweg::{
 };
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tiered::Attachment;
-use thalweg_remote::store::{Failure, Folder, Operation, StoreError, StoreFuture};
+use thalweg_remote::store::{Failure, Folder, Memory, ObjectStore, Operation, StoreError, StoreFuture};
+use thalweg_remote::tier::{Tier, TierConfig};
 use thalweg_remote::{Archive, upload};
 use tokio::sync::Semaphore;
 
@@ -256,4 +257,43 @@ fn a_reader_that_is_given_a_url_says_that_it_needs_a_data_directory() {
     for error in [named.to_string(), prefixed.to_string()] {
         assert!(error.contains("needs the log's data directory") && !error.contains("SECRET"), "{error}");
     }
+}
+
+/// A data directory's disk, which has no space for versions of the manifest once the flag is set.
+struct Disk(AtomicBool);
+
+impl Hook for Disk {
+    async fn handle<T: Any + Send>(
+        &self,
+        it: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if self.0.load(Ordering::SeqCst) && it.operation == Operation::Create && it.name.contains('/') {
+            let mut error = it.error(Failure::Other);
+            (error.store, error.reason) = ("file:///data".into(), "(os error 28)".into());
+            return Err(error);
+        }
+        send.await
+    }
+}
+
+#[test]
+fn a_log_keeps_its_store_after_commits_that_its_full_disk_could_not_copy() {
+    let engine = Engine::open_in_memory(Config::small("data")).unwrap();
+    let (store, copy) =
+        (Arc::new(Memory::default()), Hooked::new(Arc::new(Memory::default()), Disk(false.into())));
+    let start = || Tier::start(&engine, store.clone(), copy.clone(), TierConfig::default(), false);
+    let (tier, p) = (start().unwrap(), create(&engine));
+    for offset in (0..50).step_by(10) {
+        fill(&p, offset..offset + 10);
+        block_on(tier.flush()).unwrap();
+        copy.0.store(true, Ordering::SeqCst);
+    }
+    drop(tier);
+    let markers = block_on(copy.list("uncopied-", "", 9)).unwrap();
+    assert_eq!(markers.len(), 1);
+    drop(start().unwrap());
+    // An older copy of the directory lacks the marker.
+    block_on(copy.delete(&markers[0].name)).unwrap();
+    assert!(start().is_err());
 }

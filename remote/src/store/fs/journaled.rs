@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use bytes::Bytes;
 use thalweg_io::descriptors::reserve_stdio;
 use thalweg_io::mutex::lock;
-use thalweg_io::wall_ms;
+use thalweg_io::{FILE_MODE, wall_ms};
 
 use super::super::{Created, ObjectInfo};
 use super::journal::Journal;
@@ -73,6 +74,15 @@ impl Journaled {
         Ok(found)
     }
 
+    /// Creates an object on a full disk. An empty file needs no block, unlike a record, a draft or a folder.
+    fn create_empty_file(&self, journal: &Journal, name: &str) -> io::Result<Created> {
+        if journal.objects().contains_key(name) || self.files.info(name)?.is_some() {
+            return Ok(Created::Exists);
+        }
+        File::options().write(true).create_new(true).mode(FILE_MODE.bits()).open(self.root.join(name))?;
+        File::open(&self.root)?.sync_all().map(|()| Created::Yes)
+    }
+
     /// Refuses a name that is another object's directory, or whose path goes through another object.
     fn check_folders(&self, journal: &Journal, name: &str) -> io::Result<()> {
         let mut clashes = !self.list_in(journal, (&format!("{name}/"), ""), 1)?.is_empty();
@@ -91,7 +101,7 @@ impl Journaled {
 
 impl Objects for Journaled {
     fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created> {
-        self.alone(|journal| {
+        let created = self.alone(|journal| {
             journal.settle()?;
             if journal.objects().contains_key(name) {
                 return Ok(Created::Exists);
@@ -104,7 +114,12 @@ impl Objects for Journaled {
             }
             let object = Object { bytes: Bytes::copy_from_slice(bytes), modified_ms: wall_ms() };
             journal.append(name, Some(object)).map(|()| Created::Yes)
-        })
+        });
+        let is_full = |it: &io::Error| matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        if created.as_ref().is_err_and(is_full) && bytes.is_empty() && !name.contains('/') {
+            return self.alone(|journal| self.create_empty_file(journal, name));
+        }
+        created
     }
 
     fn compose(&self, name: &str, parts: &[String]) -> io::Result<()> {
@@ -144,6 +159,14 @@ impl Objects for Journaled {
 
     fn delete(&self, name: &str) -> io::Result<()> {
         self.alone(|journal| {
+            // This must work on a full disk too, where the journal cannot be rewritten.
+            if !name.contains('/') && self.files.info(name)?.is_some_and(|file| file.bytes == 0) {
+                std::fs::remove_file(self.root.join(name))?;
+                File::open(&self.root)?.sync_all()?;
+                if !journal.objects().contains_key(name) {
+                    return Ok(());
+                }
+            }
             journal.settle()?;
             if journal.objects().contains_key(name) {
                 journal.append(name, None)

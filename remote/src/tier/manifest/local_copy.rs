@@ -19,6 +19,8 @@ use crate::tier::error::TierError;
 pub const MANIFEST_COPY: &str = "history";
 /// The object that holds the URL of the copied store.
 const PLACE: &str = "store";
+/// With a number, the name of an empty object: the log had no space to copy that version.
+const UNCOPIED: &str = "uncopied-";
 
 /// The last version in the copy that another process keeps in `folder`, or 0.
 pub(crate) fn last_copied(folder: &Path) -> io::Result<u64> {
@@ -59,6 +61,29 @@ impl CatalogCopy {
         self.last
     }
 
+    /// The last version that the log has committed but could not copy, or 0.
+    pub(super) async fn last_uncopied(&self) -> Result<u64, StoreError> {
+        let markers = self.folder.list(UNCOPIED, "", usize::MAX).await?;
+        Ok(markers.iter().filter_map(|it| it.name.strip_prefix(UNCOPIED)?.parse().ok()).max().unwrap_or(0))
+    }
+
+    /// Records that a full disk has kept a version from the copy. The next opening would otherwise take the
+    /// directory for an older copy of itself.
+    pub(super) async fn mark_uncopied(&self, number: u64) -> Result<(), StoreError> {
+        let name = format!("{UNCOPIED}{number}");
+        self.folder.create(&name, Bytes::new()).await?;
+        self.delete_markers(Some(&name)).await
+    }
+
+    async fn delete_markers(&self, except: Option<&str>) -> Result<(), StoreError> {
+        for marker in self.folder.list(UNCOPIED, "", usize::MAX).await? {
+            if Some(&*marker.name) != except {
+                self.folder.delete(&marker.name).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Loads the root, if the copy belongs to the store at `url`.
     pub(crate) async fn load(&self, url: &str) -> Result<Option<Catalog>, TierError> {
         if self.last == 0 || !self.is_of(url).await? {
@@ -82,6 +107,7 @@ impl CatalogCopy {
 
     /// Deletes all versions, to start on another manifest.
     pub(crate) async fn clear(&mut self) -> Result<(), StoreError> {
+        self.delete_markers(None).await?;
         for version in self.folder.list(VERSIONS, "", usize::MAX).await? {
             self.folder.delete(&version.name).await?;
         }

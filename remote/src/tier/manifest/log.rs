@@ -237,13 +237,21 @@ impl ManifestLog {
         self.check_store().await?;
         self.hold().await?;
         self.settle().await?;
-        // A log that opens during an outage sees only the copy, so it must lag by at most one version.
         if self.stale && self.takes_over {
             return Ok(());
         }
+        // An opening refuses a store that is two versions ahead of what the directory has recorded.
         match self.update_copy().await {
             // Only commits allow the log to free the space that the copy needs.
-            Err(TierError::Store(error)) if error.is_disk_full() && !self.stale => Ok(()),
+            Err(TierError::Store(error)) if error.is_disk_full() && !self.stale => {
+                let number = self.catalog.read().number;
+                if let Some(copy) = &self.copy
+                    && let Err(error) = copy.mark_uncopied(number).await
+                {
+                    tracing::warn!(%error, "cannot record the last commit; free space before the next start");
+                }
+                Ok(())
+            }
             updated => updated,
         }
     }

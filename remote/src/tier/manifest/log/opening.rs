@@ -197,14 +197,18 @@ impl ManifestLog {
     pub(super) async fn adopt(&mut self, loaded: Loaded) -> Result<(), TierError> {
         let (store, found) = (self.store.url().to_owned(), loaded.root.number);
         let copied = self.copy.as_ref().map_or(0, CatalogCopy::last);
+        let recorded = match &self.copy {
+            Some(copy) if found > copied + 1 => copied.max(copy.last_uncopied().await?),
+            _ => copied,
+        };
         if self.takes_over {
             self.stale = true;
         } else if found > 0 && loaded.root.owner != self.owner {
             return Err(fenced(&*self.store, &loaded.root));
         } else if copied > found {
             return Err(TierError::Behind { store, found, copied });
-        } else if found > copied + 1 && !self.catalog.is_shared() {
-            // The copy gets each version before the next is committed, so it lags by at most one.
+        } else if found > recorded + 1 && !self.catalog.is_shared() {
+            // The directory records each version before the next is committed, so it lags by at most one.
             return Err(TierError::Older { store, found, copied });
         } else if let Some(guard) = self.guard.as_ref().filter(|_| !self.met) {
             guard.check(&self.store).await?;
