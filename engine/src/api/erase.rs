@@ -95,6 +95,8 @@ impl Log {
                 .for_each(|(id, end)| *end = store.ends.get(id).map_or(Offset(0), |it| *it.min(end)));
             erased.remains.extend(store.erased.remains);
             stored = Some(ends);
+        } else if let Some(reason) = self.tiered_refusal() {
+            return Err(AppendError::NotOwner(reason).into());
         } else if self.data_dir().is_some_and(|it| !matches!(store_url(it), Ok(None))) {
             // The store may still have a partition that was deleted.
             return Err(EraseError::NoTieredStorage);
