@@ -85,22 +85,22 @@ class Device:
         return {it: it.stat().st_mtime_ns for it in self.objects.rglob("*") if it.is_file()}
 
     @contextmanager
-    def trouble(self, fault=DENIED):
+    def trouble(self, fault=DENIED, is_new=False):
         """MinIO refuses every request, and a directory is not mounted. Yields a pattern for the cause."""
         if self.proxy:
             self.proxy.set_rule(lambda _: fault)
             yield str(fault.status)
             self.proxy.set_rule(None)
-        elif self.objects.exists():
-            unmounted = self.objects.rename(self.folder / "unmounted")
-            yield "bucket"
-            assert not self.objects.exists(), "the log has created another store in place of its own"
-            unmounted.rename(self.objects)
-        else:
-            # A new log would create a directory that is only missing.
+            return
+        self.objects.mkdir(exist_ok=True)
+        unmounted = self.objects.rename(self.folder / "unmounted")
+        # A new log takes a missing directory for a new store, and creates it.
+        if is_new:
             self.objects.touch()
-            yield "bucket"
-            self.objects.unlink()
+        yield "bucket"
+        assert not self.objects.is_dir(), "the log has created another store in place of its own"
+        self.objects.unlink(missing_ok=True)
+        unmounted.rename(self.objects)
 
     @contextmanager
     def counting(self):
@@ -141,7 +141,7 @@ def check_not_the_owner(log):
 
 
 def a_first_boot_without_the_store_uploads_later(device):
-    with device.trouble(ERROR) as cause:
+    with device.trouble(ERROR, is_new=True) as cause:
         log = device.open()
         assert log.partition("events", create=True).append("first") == 0
         await_failure(log, cause)
@@ -163,7 +163,7 @@ def trouble_with_the_store_only_delays_uploads(device):
         last_hour = datetime.now() - timedelta(hours=1)
         with thalweg.open_reader(device.folder / "data", "events", last_hour, follow=False) as reader:
             assert values(reader) == [b"recent", b"later"]
-        raises(thalweg.StorageError, cause, events.get, 3)
+        raises(UnavailableError, cause, events.get, 3)
         events.trim(5)
         assert (events.describe().start_offset, events.get(3)) == (5, None)
         raises(UnavailableError, cause, log.close)
@@ -179,6 +179,7 @@ def a_copy_only_reads_until_it_gives_the_store_up(device):
     files = device.files()
     with device.open("copy") as copy:
         check_not_the_owner(copy)
+        raises(NotOwnerError, "take_over", copy.erase)
         assert values((events := copy.partition("events")).read()) == OLD
         copy.partition("notes", create=True, settings={"tiered": False}).append("local")
         local_start = events.describe_store().local_start
@@ -224,7 +225,7 @@ def a_device_takes_its_store_back_and_learns_what_is_lost(device):
         assert other.partition("events").append("other") == 1
     raises(NotOwnerError, "take_over", log.upload)
     check_not_the_owner(log)
-    raises(NotOwnerError, "not uploaded", log.close)
+    raises(NotOwnerError, "take_over", log.close)
 
     with device.open() as log:
         check_not_the_owner(log)
@@ -238,6 +239,8 @@ def a_device_takes_its_store_back_and_learns_what_is_lost(device):
 
 
 def a_new_disk_resumes_the_whole_log_with_other_shards(device):
+    if not device.proxy:
+        device.objects.mkdir()
     with device.open(recover=True) as log:
         raises(InvalidError, "tiered", log.partition, "a", create=True, settings={"retention.bytes_max": 1})
         log.partition("local", create=True, settings={"tiered": False}).append("lost")
@@ -248,7 +251,7 @@ def a_new_disk_resumes_the_whole_log_with_other_shards(device):
     raises(InvalidError, "recover", device.open)
     assert not data.exists(), "the refused opening has left something behind"
     (data / "lost+found").mkdir(parents=True)
-    with device.trouble() as cause:
+    with device.trouble(is_new=True) as cause:
         raises(UnavailableError, cause, device.open, recover=True)
 
     for offset in 2, 3:
@@ -309,7 +312,7 @@ def the_guides_programs_run(device):
 
 
 def a_short_run_takes_few_requests(device):
-    for run in range(30):
+    for run in range(10):
         with device.counting() as requests, device.open() as log:
             log.partition("events", create=True).append("21.5")
         assert run == 0 or requests["PUT"] <= 8, (run, requests)

@@ -94,6 +94,7 @@ class Site:
     def use_directory(self):
         self.objects, self.proxy = self.folder / "the bucket", None
         self.store = str(self.objects)
+        self.objects.mkdir()
 
     def use_bucket(self, bucket, objects):
         self.objects, self.proxy = objects / self.folder.name, StoreProxy(bucket.port)

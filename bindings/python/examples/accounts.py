@@ -4,9 +4,9 @@
     accounts.py project        keeps the latest value of each account's keys, in a log of its own
     accounts.py show           prints those values
 
-STORE is a directory, or a URL such as s3://bank/accounts. Start `serve` first, and the others in the same
-directory. On a new disk, `serve` recovers the accounts from the store. Each may be killed, and a request
-that got no response may be sent again:
+STORE is an existing directory, or a URL such as s3://bank/accounts. Start `serve` first, and the others in
+the same directory. On a new disk, `serve` recovers the accounts from the store. Each may be killed, and a
+request that got no response may be sent again:
 
     open                                     creates an account, and responds with its name
     set ACCOUNT VERSION REQUEST KEY VALUE    appends an event if the account has VERSION events
