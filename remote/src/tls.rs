@@ -25,7 +25,7 @@ pub struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// The cryptography below TLS, by name: another part of the program may bring a second one.
+/// The cryptography provider. It is named explicitly, because the program may link a second one.
 #[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
 fn provider() -> CryptoProvider {
     ring::default_provider()

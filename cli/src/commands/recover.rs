@@ -29,7 +29,8 @@ use crate::terminal::output::{Out, remark, size};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
 use crate::terminal::times::rfc3339;
 
-/// A program's log with less in its store would be smaller than the default WAL files.
+/// A program's log with fewer bytes in its store gets small WAL files: the default ones would exceed its
+/// size.
 const SMALL_LOG_BYTES_MAX: u64 = 64 << 20;
 
 /// Arguments of `thalweg recover`.

@@ -238,8 +238,7 @@ impl Log {
     ///
     /// # Errors
     /// [`ControlError::NameTaken`], [`ControlError::BadName`], [`ControlError::UnclearTiering`], and those of
-    /// an append;
-    /// [`ControlError::WouldWaitForItself`] on the thread of an [`OwnedShard`](crate::OwnedShard).
+    /// an append; [`ControlError::WouldWaitForItself`] on the thread of an [`OwnedShard`](crate::OwnedShard).
     pub fn create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
         self.check_may_wait()?;
         self.start_create(name, config).wait()

@@ -79,7 +79,7 @@ pub trait LogExt {
     /// them again. It has no effect on a log without a store.
     fn refuse_tiered_appends(&self, reason: Option<Arc<str>>);
 
-    /// That reason.
+    /// The reason that [`refuse_tiered_appends`](Self::refuse_tiered_appends) has set, if any.
     #[must_use]
     fn tiered_refusal(&self) -> Option<Arc<str>>;
 

@@ -277,8 +277,8 @@ impl Partition {
     /// once that is durable, to the partition's id. An offset at or below the log start changes nothing, and
     /// [`info`](Self::info) tells where the log starts.
     ///
-    /// A `tiered` partition needs no object store for it. Readers of the data directory see the trim at once,
-    /// and the next upload carries it to the store.
+    /// The trim of a `tiered` partition does not wait for the object store. Readers of the data directory see
+    /// it at once, and the next upload carries it to the store.
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::NoTieredStorage`] and

@@ -93,7 +93,7 @@ pub(crate) struct UploadGate {
     inner: Mutex<Inner>,
     /// A copy of `full` and `stopped` for the shards, which must not wait for `inner`.
     refused: Mutex<Option<(FxHashSet<PartitionId>, AppendError)>>,
-    /// Why all tiered partitions refuse appends. The flag spares an owner's appends the lock.
+    /// Why all tiered partitions refuse appends. The flag lets an owner's appends skip the lock.
     not_owner: (AtomicBool, Mutex<Option<Arc<str>>>),
 }
 

@@ -47,7 +47,7 @@ impl State {
             .filter(|_| end > partition.log_start)
             .map(|ms| if ms < 0 { i64::MAX } else { ms });
         let newest_ms = leaving.fold(self.prefix(id).newest_ms_before(partition.log_start), i64::max);
-        // The store's bound replaces one that is unknown, or that is from a record that has expired.
+        // Prefer the store's bound if it is lower: the local one may be unknown, or from an expired record.
         let stored = self.remote_ranges.get(&id).filter(|it| it.range.end >= end);
         TieredPrefix { start, end, newest_ms: stored.map_or(newest_ms, |it| it.newest_ms.min(newest_ms)) }
     }

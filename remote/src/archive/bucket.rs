@@ -16,7 +16,7 @@ use crate::tier::read_only::{Client, MANIFEST_AGE_MAX, ReadOnlyTier, is_latest};
 
 /// The longest pause between two polls of an idle store, which then takes 8,640 listings a day.
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The pause is this fraction of the time for which the store has not changed.
+/// The pause is the time for which the store has not changed, divided by this.
 const IDLE_TIME_PER_PAUSE: u32 = 10;
 
 /// Why an [`Archive`] cannot be opened or refreshed.

@@ -41,7 +41,7 @@ impl CopiedManifest {
         self.root.is_none() || self.entry(partition).is_some_and(precedes)
     }
 
-    /// Answers a probe, and a search for a time that only the disk can have. Returns any other fetch, and
+    /// Serves a probe, and a search for a time that only the disk can have. Returns any other fetch, and
     /// those for which the copy is too old.
     pub(super) fn answer(&mut self, fetch: RemoteFetch) -> Option<RemoteFetch> {
         if !fetch.is_probe() && matches!(fetch.from(), RemoteFrom::Offset(_)) {

@@ -27,8 +27,7 @@ use crate::tier::read_only::{Client, ReadOnlyTier};
 /// The view starts no thread and sends no request until a read needs the store, so descriptions and the
 /// records on disk are available during an outage. It writes nothing to the store. It sees the store's
 /// retention within a second, and at once after a [`refresh`](LogView::refresh). If the store fails or is
-/// another log's, the read fails with
-/// [`FetchError::History`](thalweg::FetchError::History).
+/// another log's, the read fails with [`FetchError::History`](thalweg::FetchError::History).
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;

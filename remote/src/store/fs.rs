@@ -76,7 +76,7 @@ impl Folder {
         Self::with(root, Arc::new(FileStore::open_read_only(root)?))
     }
 
-    /// A store that is opened by its requests, each of which fails while `check` does.
+    /// A store whose directory is opened on demand. Each request fails while `check` fails.
     pub(super) fn open_on_demand(root: &Path, check: MountCheck) -> io::Result<Self> {
         Self::with(root, Arc::new(Mount::new(root, check)))
     }

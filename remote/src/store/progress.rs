@@ -14,7 +14,7 @@ tokio::task_local! {
     static WATCHER: Progress;
 }
 
-/// Reports that the peer has taken, or sent, so many more bytes of the current request.
+/// Reports that the peer has received, or sent, `bytes` more bytes of the current request.
 ///
 /// An [`ObjectStore`](super::ObjectStore) whose requests may take seconds calls this from the request's
 /// future. [`RetryingStore`](super::RetryingStore) gives up on an attempt that reports nothing for
@@ -39,7 +39,7 @@ pub(crate) struct Seen {
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
     seen: Arc<Mutex<Seen>>,
-    /// These get each report too.
+    /// The watchers of the enclosing work, which get each report too.
     outer: Arc<[Progress]>,
 }
 

@@ -47,7 +47,7 @@ pub struct RetryingStore {
     recorder: StatsRecorder<Operation>,
     /// Sent and received.
     bytes: [AtomicU64; 2],
-    /// Of all requests together.
+    /// The progress of all requests together.
     progress: Progress,
     warnings: LogThrottle,
     /// Objects that were just created, and until when the store may fail to show them.

@@ -25,7 +25,7 @@ impl Claim {
         }
     }
 
-    /// Call it once the store has passed all checks, and has this start.
+    /// Call it once the store has passed all checks, and has recorded this opening.
     pub(crate) fn confirm(&self) {
         self.write(&StoreRecord { url: self.url.clone(), role: StoreRole::Owner });
         self.log.refuse_tiered_appends(None);
@@ -35,7 +35,7 @@ impl Claim {
     pub(crate) fn lose(&self) {
         let record = StoreRecord { url: self.url.clone(), role: StoreRole::Displaced };
         self.log.refuse_tiered_appends(record.refusal());
-        // A mistyped URL must not cost the directory the store that it has.
+        // Keep the record of another store, because this URL may be mistyped.
         if StoreRecord::read(&self.data_dir).is_ok_and(|found| found.is_none_or(|it| it.url == self.url)) {
             self.write(&record);
         }

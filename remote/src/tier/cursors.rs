@@ -18,7 +18,7 @@ use crate::leases::embedded::PARTITION;
 use crate::leases::progress::{self, Progress};
 use crate::leases::{Embedded, Metadata, keys};
 
-/// Restored cursors that share a sync.
+/// How many cursors are restored at once, so that they share a sync.
 const RESTORED_AT_ONCE: usize = 1024;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -78,7 +78,7 @@ impl LocalCursors {
 }
 
 /// Stores the cursors of the entries that `changes` update in the log, which must have those partitions.
-/// A cursor that is further already stays. It blocks while it opens the log's cursors.
+/// It never moves a cursor back. It blocks while it opens the log's cursors.
 pub(crate) async fn restore_cursors(log: &Log, changes: &[Change]) -> Result<(), TierError> {
     restore(log, changes).await.map_err(|error| TierError::Cursors(error.to_string()))
 }
@@ -98,7 +98,7 @@ async fn restore(log: &Log, changes: &[Change]) -> Result<(), Failure> {
         return Ok(());
     }
     if has_journal {
-        // A program has made it tiered. Its records are only in the store now, and have the former ids.
+        // The program had made the cursors' partition tiered. Its records have the former partition ids.
         log.start_delete(PARTITION)?.await?;
     }
     let metadata = &Embedded::open(log)?;

@@ -17,9 +17,9 @@ use crate::store::Progress;
 /// The rate that is assumed until one is measured: half of 1 Mbit/s.
 const FIRST_BYTES_PER_S: f64 = 65_536.0;
 const ROUND_TIME_MIN: Duration = Duration::from_secs(2);
-/// Commands wait for the end of a round.
+/// A round is limited because commands wait for its end.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(30);
-/// The round that an exit cuts off wastes at most one part in so many, and so does each commit.
+/// The round that an exit cuts off, and each commit, may waste the upload time divided by this.
 const WASTE_ONE_IN: u32 = 8;
 /// Below this, the requests of a round would cost more than its records.
 const ROUND_BYTES_MIN: u64 = 32 << 10;
@@ -68,7 +68,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// The next round's window, doubled so many times.
+    /// The next round's window, doubled `doublings` times.
     pub(crate) fn window(&self, config: &TierConfig, doublings: u32) -> Window {
         let (mut it, lost_bytes) = (lock(&self.measured), self.progress.seen().lost_bytes);
         // The link may drop every long transfer, or a proxy may hide their progress.
@@ -101,7 +101,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// The windows of so many rounds on a link with this rate, and this latency for each of three requests.
+    /// The windows of `rounds` rounds on a link with this rate, and this latency for each of three requests.
     fn windows(rounds: usize, bytes_per_s: f64, latency_ms: u64) -> Vec<Window> {
         let config = TierConfig { object_bytes_max: 16 << 20, uploads_max: 4, ..TierConfig::default() };
         let (pace, latency) = (Pace::default(), Duration::from_millis(latency_ms));

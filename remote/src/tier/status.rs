@@ -38,9 +38,9 @@ pub struct TierStatus {
     pub backlog_bytes: u64,
     /// How long the oldest of them has waited, ms.
     pub backlog_age_ms: u64,
-    /// The backlog as a fraction of `backlog_bytes_max`. A log that was
-    /// [opened](crate::open) with its store makes appends wait from 1. With a [`Tier`](super::Tier) of your
-    /// own, slow down your writers: records that are not uploaded are never deleted.
+    /// The backlog as a fraction of `backlog_bytes_max`. A log that was [opened](crate::open) with its store
+    /// makes appends wait from 1. With a [`Tier`](super::Tier) of your own, slow down your writers: records
+    /// that are not uploaded are never deleted.
     pub pressure: f64,
     /// Objects uploaded since the log was opened.
     pub uploaded_objects: u64,

@@ -83,7 +83,8 @@ impl Attachment {
         block_on(listing).unwrap_or(Err(TierError::Stopped))
     }
 
-    /// Refuses a new log a store that is seen to have one. Returns how long the opening may still wait.
+    /// Fails if the log is new and the store is seen to hold a log. Returns how long the opening may still
+    /// wait.
     fn check_unused(&self) -> Result<Duration, OpenError> {
         let began = Instant::now();
         match self.holds_log() {
@@ -166,8 +167,8 @@ impl Attachment {
             && log.partitions().iter().any(is_tiered)
     }
 
-    /// Records the URL at once if the directory has no store to lose by that. Any other directory records it
-    /// when the store has passed the checks.
+    /// Records the URL at once, unless that would replace a store that the directory has used. In that case,
+    /// the tier records it when the new store has passed the checks.
     fn record_first_store(&self, log: &Log) -> Result<Option<StoreRecord>, OpenError> {
         let role = match self.record()? {
             Some(found) if found.url == self.url || found.role == StoreRole::Copy => return Ok(Some(found)),

@@ -21,7 +21,8 @@ use crate::tier::{Acceptance, Held, RecoverError, StartError, TierConfig, TierEr
 
 /// This file exists from the start of a recovery to its end.
 pub const RECOVERY_NAME: &str = "STORE-RECOVERY";
-/// What a takeover has given up, until a call has returned that. A repeated takeover could no longer tell.
+/// This file lists the ranges lost in a takeover until a call has returned them. A repeated takeover could
+/// not compute them again.
 const LOSS_NAME: &str = "STORE-LOSS";
 
 /// A log's extension, which is locked during a change of ownership.
@@ -122,7 +123,7 @@ impl Attachment {
         self.attach(&mut engine).map(|()| engine)
     }
 
-    /// Whether the log is as good as new. A start that was refused or killed may have left such a log.
+    /// Whether the log is unused. A start that was refused or killed may have left such a log.
     fn is_unused(&self, log: &Log) -> Result<bool, OpenError> {
         let is_free = self.record()?.is_none_or(|it| it.role != StoreRole::Copy) && !self.has_committed()?;
         Ok(is_free && log.partitions().is_empty() && !small_file::exists(&self.data_dir, GIVEN_UP_NAME))

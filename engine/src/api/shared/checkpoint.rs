@@ -90,8 +90,8 @@ impl Checkpoint {
         self.offset.unwrap_or_default()
     }
 
-    /// This position in `partition`, which a recovery or a takeover has created in place of the position's
-    /// own. Those give out the lost offsets again, so the store must have the very record that was read last.
+    /// Maps this position to `partition`, which a recovery or a takeover has created in place of the
+    /// original. Both reuse lost offsets, so the store must have the exact record that was read last.
     pub(super) fn carried_over(
         self,
         partition: &Partition,

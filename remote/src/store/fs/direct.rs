@@ -20,7 +20,7 @@ use crate::{memory, stretches};
 const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// The size of one direct read or write.
 const REQUEST_BYTES: usize = 1 << 20;
-/// The size of the first one, and of those after a slow one: a mount on a slow link must show progress too.
+/// The size of the first request, and of those after a slow one, so that a slow mount reports progress too.
 const SMALL_REQUEST_BYTES: usize = 64 << 10;
 const SLOW_REQUEST: Duration = Duration::from_millis(100);
 

@@ -26,7 +26,7 @@ const SOCKETS_MAX: usize = 4;
 
 struct Socket {
     addresses: HttpInfo,
-    /// Only a slow request searches for it.
+    /// The socket with these addresses. Only a slow request searches for it.
     found: Option<tcp::Connection>,
 }
 
@@ -77,7 +77,7 @@ fn remember<C: Connection>(sockets: Sockets) -> impl Fn(C) -> C + Clone {
 }
 
 impl Lane {
-    /// Sends a request whose body has so many bytes, and waits for the head of the response.
+    /// Sends a request with a body of length `bytes`, and waits for the head of the response.
     pub(super) async fn send(&self, request: Request, bytes: u64) -> reqwest::Result<Response> {
         let (mut response, mut before) = (pin!(self.client.execute(request)), None);
         if bytes < WATCHED_BYTES_MIN {

@@ -41,7 +41,7 @@ pub struct Attachment {
 struct Attached(Mutex<Option<Attachment>>);
 
 impl Attachment {
-    /// That of an open log, if it has a store.
+    /// The attachment of an open log, if it has a store.
     #[must_use]
     pub fn of(log: &Log) -> Option<Attachment> {
         lock(&log.extension::<Attached>().0).clone()
@@ -76,7 +76,7 @@ pub fn status(log: &Log) -> Option<TierStatus> {
     Some(TierStatus { is_owner: false, fenced: true, last_failure: Some(reason.to_string()), ..status })
 }
 
-/// Gives the error of a directory that does not own its store one variant, however it has found that out.
+/// Turns every error that shows that the directory does not own its store into `NotOwner`.
 fn explain(log: &Log, error: TierError) -> TierError {
     let is_denied = error.denies_ownership() || matches!(error, TierError::Stopped) && log.ended().is_none();
     is_denied.then(|| log.tiered_refusal()).flatten().map_or(error, TierError::NotOwner)
@@ -137,7 +137,7 @@ pub(crate) fn embed(log: &Log, tier: Tier) {
     *lock(&log.extension::<Running>().0) = Some(tier);
 }
 
-/// Ends the log's tier without a last upload, and lets go of the appends that wait for it.
+/// Ends the log's tier without a last upload, and releases the appends that wait for it.
 pub(crate) fn stop_embedded(log: &Log) {
     let tier = lock(&log.extension::<Running>().0).take();
     drop_and_wait(tier);

@@ -27,7 +27,7 @@ use crate::tier::starts::StartGuard;
 const DELTAS_MAX: u64 = 256;
 /// An opening reads each version since the last snapshot, so a small root gets snapshots this often.
 const DELTAS_MIN: u64 = 16;
-/// A larger root gets them less often, so that they add at most this much to each version.
+/// A larger root gets them less often, so that they cost at most this many bytes per version.
 const SNAPSHOT_BYTES_PER_VERSION: usize = 8 << 10;
 /// Only a root that has not moved to pages yet is larger.
 const ROOT_BYTES_USUAL: usize = 16 << 20;

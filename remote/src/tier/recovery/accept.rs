@@ -274,7 +274,7 @@ impl Acceptance {
         Ok(())
     }
 
-    /// The first of `offsets` from which on the disk has other records than the store, if they have diverged.
+    /// The first of `offsets` at which the disk's records differ from the store's, if they have diverged.
     async fn first_difference(
         &self,
         index: &Index,

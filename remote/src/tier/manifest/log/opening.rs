@@ -213,7 +213,7 @@ impl ManifestLog {
         } else if let Some(guard) = self.guard.as_ref().filter(|_| !self.met) {
             guard.check(&self.store).await?;
         } else if let Some(guard) = &self.guard {
-            // One version more may also be that of a copy that has taken the store since this start.
+            // The extra version may also be from a copy that has taken the store since this start.
             guard.check_starts(&*self.store).await?;
         }
         if let Some(copy) = self.copy.as_ref().filter(|_| !self.stale) {
