@@ -179,7 +179,7 @@ def the_tick_recorder_loses_nothing(site):
         site.until("appends during the outage", lambda: partition.get(7999))
         site.await_refusal()
         recorder = restart(recorder, 8000)
-        warning = "the object store is unreachable"
+        warning = "500 Internal Server Error"
         site.until("a warning in the logger", lambda: not site.proxy or warning in recorder.err.read_text())
         recorder.send(feed[8000:9000])
         site.until("appends after a start during the outage", lambda: partition.get(8999))
