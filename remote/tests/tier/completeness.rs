@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,11 +13,11 @@ use thalweg::internal::LogExt;
 use thalweg::{AppendError, Config, ControlError, Engine, Offset, Partition, PartitionConfig, Record};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tier::read_catalog_root;
-use thalweg_remote::internal::tiered::{Attachment, MANIFEST_COPY, record_store};
+use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder, StoreError, StoreFuture};
 use thalweg_remote::subscriptions::{Cursors, LogError, Subscription};
-use thalweg_remote::tier::{TierConfig, recover};
-use thalweg_remote::{open_with, upload};
+use thalweg_remote::tier::TierConfig;
+use thalweg_remote::{open_or_recover, open_with, take_over, upload};
 
 use crate::tier::world::{PATIENCE, asked, block_on, new_folder};
 
@@ -38,14 +39,8 @@ fn opened(root: &Path) -> Engine {
 
 /// Recovers the store into a new directory with another number of shards, so that partitions get new ids.
 fn recovered(root: &Path) -> Engine {
-    let data_dir = root.join("data");
-    std::fs::remove_dir_all(&data_dir).unwrap();
-    let engine = Engine::open(config(root).with_shards(3)).unwrap();
-    let copy = Arc::new(Folder::open_journaled(&data_dir.join(MANIFEST_COPY)).unwrap());
-    block_on(recover(&engine, store(root), copy, |_, _| ())).unwrap();
-    record_store(&data_dir, &url(root)).unwrap();
-    engine.close().unwrap();
-    open_with(config(root).with_shards(3), &url(root), asked()).unwrap()
+    std::fs::remove_dir_all(root.join("data")).unwrap();
+    open_or_recover(config(root).with_shards(3), &url(root), asked()).unwrap()
 }
 
 /// The link to a store, which can go down, or refuse only segments.
@@ -300,4 +295,36 @@ fn a_recovered_cursor_knows_which_tombstones_it_has_missed() {
     assert!(matches!(missed, Err(LogError::MissedTombstones { .. })));
     let records = subscription(&engine, "later", "p").reader().wait().unwrap().to_end().records();
     assert_eq!(Vec::from_iter(records.map(|it| it.unwrap().0.0)), [1, 3]);
+}
+
+#[test]
+fn a_copy_keeps_its_checkpoints_local_and_gets_the_later_ones_when_it_takes_the_store_over() {
+    let dir = new_folder();
+    let engine = opened(dir.path());
+    for name in ["idle", "grown"] {
+        fill(&engine.create(name, plain()).unwrap(), 10);
+        seek(&engine, "s", name, 3);
+    }
+    engine.close().unwrap();
+    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
+    assert!(Command::new("cp").arg("-r").args([&data, &copy]).status().unwrap().success());
+    let engine = opened(dir.path());
+    fill(&engine.partition("grown").unwrap(), 10);
+    seek(&engine, "s", "idle", 8);
+    seek(&engine, "s", "grown", 15);
+    engine.close().unwrap();
+
+    let open_copy = || open_with(config(dir.path()).with_data_dir(&copy), &url(dir.path()), asked()).unwrap();
+    let stored = || block_on(read_catalog_root(&*store(dir.path()))).unwrap().number;
+    let (before, engine) = (stored(), open_copy());
+    assert!(matches!(engine.partition("idle").unwrap().append("late").wait(), Err(AppendError::NotOwner(_))));
+    let s = subscription(&engine, "s", "idle");
+    assert_eq!(s.reader().wait().unwrap().to_end().records().count(), 7);
+    assert_eq!(s.checkpoint(Offset(5)).wait().unwrap(), Offset(5));
+    engine.close().unwrap();
+    assert_eq!(stored(), before);
+
+    let engine = open_copy();
+    take_over(&engine).unwrap();
+    assert_eq!(["idle", "grown"].map(|name| position(&engine, "s", name)), [Some(8), Some(15)]);
 }
