@@ -91,7 +91,14 @@ impl PartitionExt for Partition {
     }
 
     fn restate(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
-        let checked = self.check_shard(&config);
+        let checked = match self.check_shard(&config) {
+            // A recovery has chosen the shard, and the program must still start.
+            Err(error) if self.has_store() => {
+                tracing::warn!(partition = self.name(), "{error}");
+                Ok(())
+            }
+            checked => checked,
+        };
         if checked.is_err() || config.states_nothing() {
             return Ticket::ready(checked.map(|()| self.id));
         }

@@ -209,7 +209,8 @@ impl PartitionConfig {
     }
 
     /// Chooses the shard of a new partition, counted from 0. By default, it is the one with the fewest
-    /// partitions. A partition never moves, so a call that finds it on another shard fails.
+    /// partitions. A partition never moves, so a call that finds it on another shard fails. In a log with a
+    /// store, `open_or_create` only warns, because a recovery from the store chooses the shards again.
     #[must_use]
     pub fn with_shard(mut self, shard: usize) -> PartitionConfig {
         self.stated.asked.shard = Some(shard);

@@ -86,16 +86,26 @@ impl Context {
     }
 
     /// Tells the log which offsets are remote, before any read. With `takes_over`, the previous owner's
-    /// partitions are dropped.
-    pub(crate) async fn begin(&self, takes_over: bool) -> Result<(), TierError> {
+    /// partitions are dropped. `trouble` is why the opening could not use the store.
+    pub(crate) async fn begin(&self, takes_over: bool, trouble: Option<TierError>) -> Result<(), TierError> {
+        if let Some(error @ (TierError::Behind { .. } | TierError::StaleStore { .. })) = &trouble {
+            // An older store lacks records that the local copy lists, so they must not leave the disk.
+            self.shared.failed(error);
+            return Ok(());
+        }
         if takes_over {
             self.ranges.clear().await;
             self.take_ownership().await?;
         } else if self.trusts_store() {
             self.ranges.publish_all(self.store.url()).await?;
         }
-        self.log.set_remote_log(Arc::new(self.ranges.publisher.reader.clone())).await;
+        self.serve_reads().await;
+        trouble.map_or_else(|| self.confirm_claim(), |error| self.shared.failed(&error));
         Ok(())
+    }
+
+    async fn serve_reads(&self) {
+        self.log.set_remote_log(Arc::new(self.ranges.publisher.reader.clone())).await;
     }
 
     pub(crate) fn trusts_store(&self) -> bool {
@@ -128,6 +138,10 @@ impl Context {
         self.standing.in_doubt.store(published.is_err(), Ordering::Release);
         self.standing.owns.store(true, Ordering::Release);
         published?;
+        if self.shared.claim.is_some() {
+            // A log that has started on an older store has not done this yet.
+            self.serve_reads().await;
+        }
         self.confirm_claim();
         Ok(())
     }

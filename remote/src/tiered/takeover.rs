@@ -11,11 +11,13 @@ use thalweg_io::small_file;
 use super::give_up::{Former, GIVEN_UP_NAME};
 use super::{Attachment, BROKER_METADATA, MANIFEST_COPY, OpenError, failed_at, record_store};
 use crate::archive::view::Source;
+use crate::store::url::folder_of;
+use crate::store::{Failure, Operation, StoreError};
 use crate::threads::{Threads, block_on, in_context};
 use crate::tier::handle::check_owner;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::local_copy::last_copied;
-use crate::tier::manifest::versions::{last_number, load};
+use crate::tier::manifest::versions::{VERSIONS, last_number, load};
 use crate::tier::recovery::accept::check_recoverable;
 use crate::tier::{Acceptance, Held, RecoverError, StartError, TierConfig, TierError};
 
@@ -36,6 +38,7 @@ pub(super) struct Changing(pub Mutex<()>);
 /// # let dir = tempfile::tempdir()?;
 /// # let (lost, new) = (dir.path().join("lost"), dir.path().join("new"));
 /// # let url = &format!("file://{}/bucket", dir.path().display());
+/// # std::fs::create_dir(dir.path().join("bucket"))?;
 /// use thalweg::{Config, Offset};
 ///
 /// let engine = thalweg_remote::open_or_recover(Config::small(lost), url, Default::default())?;
@@ -55,7 +58,7 @@ pub(super) struct Changing(pub Mutex<()>);
 ///
 /// # Errors
 /// [`OpenError`]. An empty directory has to see its store, so it does not open during an outage. It fails
-/// within 5 s, and creates nothing.
+/// within 5 s, and creates nothing. A store that is a directory must exist, because its mount may be missing.
 pub fn open_or_recover(config: Config, url: &str, tier: TierConfig) -> Result<Engine, OpenError> {
     Attachment::new(&config.data_dir, url, tier)?.open_or_recover(|| Engine::open(config))
 }
@@ -67,7 +70,8 @@ pub fn open_or_recover(config: Config, url: &str, tier: TierConfig) -> Result<En
 /// The previous owner is fenced, even if it still runs, and can take the store back with this call. Each
 /// partition continues from the side that has more of it. If both have different records at an offset, the
 /// store's are kept, and the disk's are lost from there on. What the previous owner has not uploaded is
-/// unknown here, and those offsets are given out again.
+/// unknown here, and those offsets are given out again. What a copy has trimmed leaves the store, and counts
+/// as lost.
 ///
 /// A partition of which the store has more, or other records, is created again. Its handles then fail with
 /// `NoSuchPartition`, so look it up again by its name. All other handles keep working.
@@ -131,7 +135,10 @@ impl Attachment {
 
     fn has_log_to_recover(&self) -> Result<bool, OpenError> {
         if !self.holds_log()? {
-            return Ok(false);
+            let is_missing = folder_of(self.store.url()).is_some_and(|folder| !folder.exists());
+            let reason = "the store's directory does not exist. Mount it, or create it for a new log";
+            let missing = StoreError::new(&self.url, Operation::List, VERSIONS, Failure::Refused, reason);
+            return if is_missing { Err(TierError::from(missing).into()) } else { Ok(false) };
         }
         let root = with_runtime(|| block_on(load(&*self.store)))??;
         self.check_is_programs(&root).map(|()| true)

@@ -1,4 +1,4 @@
-//! A program recovers its log from a store, takes a store over, or gives one up.
+//! A program takes a store over, or gives one up.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -9,20 +9,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use tempfile::TempDir;
-use thalweg::prefix::{Event, PrefixError, PrefixReader};
-use thalweg::{
-    AppendError, Config, Engine, Log, NamedReader, Offset, PartitionConfig, PositionError, ReadFrom, Record,
-};
+use thalweg::{AppendError, Config, Engine, Log, Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder, StoreError, StoreFuture};
 use thalweg_remote::subscriptions::Cursors;
 use thalweg_remote::tier::{Held, RecoverError};
-use thalweg_remote::{OpenError, give_up, open_or_recover, open_view, open_with, status, take_over, upload};
+use thalweg_remote::{OpenError, give_up, open_or_recover, open_with, status, take_over, upload};
 
 use crate::tier::owning::copy_folder;
 use crate::tier::truth::names;
 use crate::tier::world::{asked, new_folder};
+
+mod recovering;
 
 /// Data directories and stores, by name.
 struct Site(TempDir);
@@ -120,113 +119,6 @@ fn held(partition: &str, offsets: Range<u64>) -> Held {
 
 fn is_refused(log: &Log) -> bool {
     matches!(log.partition("p").unwrap().append_blocking("x"), Err(AppendError::NotOwner(_)))
-}
-
-#[test]
-fn a_recovery_changes_the_number_of_shards() {
-    let (site, partitions) = (Site::new(), ["a", "b", "c", "d", "e"]);
-    fs::create_dir_all(site.path("1/lost+found")).unwrap();
-    for (round, shards) in [1, 3, 1].into_iter().enumerate() {
-        for start in 0..2 {
-            let (engine, end) = (site.recover(&round.to_string(), shards), 2 * round + start);
-            assert_eq!(engine.shards(), usize::from(shards));
-            // In reverse, so that a recovery gives them other ids.
-            for name in partitions.into_iter().rev() {
-                append(&engine, name, name, end as u64..end as u64 + 1);
-                assert_eq!(read(&engine, name), (0, name.repeat(end + 1)));
-            }
-            let cursor = Cursors::in_log(&engine).unwrap().subscription("s", &engine.partition("b").unwrap());
-            assert_eq!(cursor.position().wait().unwrap().unwrap_or_default(), Offset(end as u64));
-            cursor.checkpoint(Offset(end as u64 + 1)).wait().unwrap();
-            engine.close().unwrap();
-        }
-    }
-}
-
-#[test]
-fn a_recovery_that_fails_at_any_request_ends_at_the_next_opening() {
-    let site = Site::new();
-    site.run("lost", "a", 0..3);
-    site.copy("store", "intact");
-    for requests in 0.. {
-        site.copy("intact", "store");
-        let (data, left) = (format!("data-{requests}"), Arc::new(AtomicI64::new(requests)));
-        let open = || Engine::open(Config::small(site.path(&data)));
-        let first = site.flaky(&data, &left).open_or_recover(open);
-        if first.is_ok() {
-            assert!(requests > 5);
-            break;
-        } else if !site.path(&data).exists() {
-            assert!(first.unwrap_err().to_string().contains("an injected fault"));
-            continue;
-        }
-        assert!(requests > 0, "an opening in an outage creates nothing");
-        site.flaky(&data, &left).open(open).expect_err("it has not seen the store");
-        let plain = open().unwrap();
-        assert!(plain.partition("p").is_err() || is_refused(&plain));
-        drop(plain);
-        let engine = site.open(&data);
-        append(&engine, "p", "b", 3..4);
-        assert_eq!(read(&engine, "p"), (0, "aaab".to_owned()), "after {requests} requests");
-        engine.close().unwrap();
-    }
-}
-
-#[test]
-fn a_brokers_store_is_not_recovered_by_a_program() {
-    let site = Site::new();
-    let engine = site.open("broker");
-    append(&engine, "broker/metadata", "a", 0..1);
-    engine.close().unwrap();
-    let before = site.objects();
-    let error = open_or_recover(Config::small(site.path("data")), &site.url("store"), asked()).unwrap_err();
-    assert!(error.to_string().contains("is a broker's"), "{error}");
-    assert!(!site.path("data").exists() && site.objects() == before);
-}
-
-#[test]
-fn stored_positions_go_on_only_within_the_recovered_records() {
-    let site = Site::new();
-    let (data, positions) = (site.path("data"), site.path("positions"));
-    let named = |name| NamedReader::open(&data, "p", &positions, name, ReadFrom::Earliest);
-    let of_all =
-        || PrefixReader::open_named(&data, "", &positions, "all", ReadFrom::Earliest).unwrap().to_end();
-    let read_all = |name| {
-        let mut reader = named(name).unwrap().to_end();
-        let end = reader.by_ref().last().unwrap().unwrap().end_offset();
-        reader.store(end).unwrap();
-    };
-    let engine = site.open("data");
-    append(&engine, "q", "a", 0..2);
-    append(&engine, "p", "a", 0..2);
-    engine.close().unwrap();
-    read_all("within");
-    site.run_offline("data", "a", 2..3);
-    read_all("beyond");
-    let mut reader = of_all();
-    assert!(reader.by_ref().all(|event| event.is_ok()));
-    reader.store().unwrap();
-    drop(reader);
-
-    fs::remove_dir_all(&data).unwrap();
-    let engine = site.recover("data", 2);
-    append(&engine, "p", "b", 2..5);
-    append(&engine, "q", "b", 2..3);
-    upload(&engine).unwrap();
-    engine.partition("p").unwrap().trim_local(Offset(5)).wait().unwrap();
-    let _view = open_view(&data).unwrap();
-    for _ in 0..2 {
-        assert_eq!(named("within").unwrap().position(), Offset(2));
-        assert!(matches!(named("beyond"), Err(PositionError::Mismatch { .. })));
-        let mut reader = of_all();
-        let mut events = Vec::from_iter(&mut reader);
-        assert!(
-            matches!(events.pop(), Some(Err(PrefixError::RolledBack { partition, .. })) if &*partition == "p")
-        );
-        reader.seek("p", ReadFrom::Latest).unwrap();
-        events.extend(reader);
-        assert!(matches!(&events[..], [Ok(Event::Batch { batch, .. })] if batch.base_offset() == Offset(2)));
-    }
 }
 
 #[test]
@@ -348,7 +240,7 @@ fn a_displaced_directory_with_a_loss_stays_refused_until_a_call_has_returned_tha
 }
 
 #[test]
-fn a_trim_that_the_store_lacks_is_no_loss_and_survives_a_takeover() {
+fn the_trim_of_a_copy_survives_a_takeover_which_names_it() {
     let site = Site::new();
     site.run("data", "a", 0..3);
     site.copy("data", "taking");
@@ -358,7 +250,7 @@ fn a_trim_that_the_store_lacks_is_no_loss_and_survives_a_takeover() {
     for engine in [&taking, &leaving] {
         engine.partition("p").unwrap().trim(Offset(2)).wait().unwrap();
     }
-    assert_eq!((give_up(&leaving).unwrap(), take_over(&taking).unwrap()), (vec![], vec![]));
+    assert_eq!((give_up(&leaving).unwrap(), take_over(&taking).unwrap()), (vec![], vec![held("p", 0..2)]));
     assert_eq!(read(&taking, "p"), (2, "abb".to_owned()));
 }
 
@@ -465,4 +357,18 @@ fn a_copy_that_gives_up_is_local_at_every_start_until_it_gets_a_new_store() {
     engine.close().unwrap();
     site.copy("second", "store");
     assert_eq!(read(&site.recover("last", 1), "p"), (3, "abb".to_owned()));
+}
+
+#[test]
+fn records_stay_on_disk_while_the_store_is_seen_to_be_older() {
+    let site = Site::new();
+    site.run("data", "a", 0..1);
+    site.copy("store", "older");
+    site.run("data", "a", 1..6);
+    site.copy("older", "store");
+    let engine = site.open("data");
+    drop(engine.partition("p").unwrap().trim_local(Offset(6)).wait());
+    assert_eq!(take_over(&engine).unwrap(), []);
+    assert_eq!(read(&engine, "p"), (0, "aaaaaa".to_owned()));
+    engine.close().unwrap();
 }

@@ -255,8 +255,7 @@ impl Tier {
             index,
             standing: Standing::default(),
         });
-        cx.begin(takes_over).await?;
-        trouble.map_or_else(|| cx.confirm_claim(), |error| cx.shared.failed(&error));
+        cx.begin(takes_over, trouble).await?;
         let mut tasks = spawn_tasks(&cx, uploads, passes, maintainer.clone());
         tasks.spawn(cx.shared.pace.progress.watch(committer));
         Ok(Tier {

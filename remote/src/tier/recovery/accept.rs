@@ -11,7 +11,7 @@ use std::sync::{Arc, RwLockReadGuard};
 
 use futures_util::{StreamExt, stream};
 use thalweg::internal::record::cut_before;
-use thalweg::internal::{LogExt, PartitionExt, RemoteFrom};
+use thalweg::internal::{LogExt, PartitionExt, RemoteFrom, StoreRecord, StoreRole};
 use thalweg::{
     BatchView, ControlError, FetchOptions, Log, Offset, Partition, PartitionId, PartitionInfo, Retention,
 };
@@ -73,6 +73,8 @@ pub struct Acceptance {
     known: Catalog,
     /// The directory's trims that the store may lack. Trimmed records are no loss.
     trims: BTreeMap<PartitionId, Offset>,
+    /// Whether the directory is a copy. Its trims may have been a test, so they do count as a loss.
+    is_copy: bool,
     /// Whether the store may be empty, or have another owner, which may still run.
     is_takeover: bool,
     is_directory_older: bool,
@@ -132,6 +134,7 @@ impl Acceptance {
             Err(TierError::StaleStore { .. }) => (false, true),
             checked => checked.map(|()| (false, false))?,
         };
+        let record = log.data_dir().and_then(|it| StoreRecord::read(it).ok()).flatten();
         let mut plan = Acceptance {
             is_directory_older: is_superseded || is_foreign || root.number > known.number,
             is_store_older: is_stale || root.number < known.number,
@@ -141,6 +144,7 @@ impl Acceptance {
             manifest,
             known,
             trims: log.pending_trims().await,
+            is_copy: record.is_some_and(|it| it.role == StoreRole::Copy),
             is_takeover,
             lost: Vec::new(),
             changes: Vec::new(),
@@ -242,6 +246,9 @@ impl Acceptance {
         }
         let (known_start, known_end) = own.map_or_else(Default::default, |it| (it.meta.start, it.end()));
         let trimmed = self.trims.get(&info.id).copied().unwrap_or_default();
+        if self.is_copy {
+            self.lose(&meta.name, meta.start, trimmed.min(known_end).min(end));
+        }
         // A partition that is created again forgets its trim. Later offsets may be the other side's records.
         let start = meta.start.max(trimmed.min(known_end).min(end));
         let replacement =
