@@ -55,7 +55,7 @@ fn half_a_key_pair_stops_a_broker_and_a_command_and_is_hidden() {
     let (home, url) = (home(), "s3://bucket?endpoint=http://127.0.0.1:1");
     let serve = format!("serve --listen 127.0.0.1:0 --set admin.enabled=false --set store.url={url}");
     for line in [serve, format!("tier status --from {url}")] {
-        let mut command = home.command(&Vec::from_iter(line.split(' ')));
+        let mut command = home.command(line.split(' '));
         command.env("AWS_ACCESS_KEY_ID", "").env("AWS_SECRET_ACCESS_KEY", SECRET);
         let output =
             command.env("AWS_EC2_METADATA_DISABLED", "true").current_dir(home.path("")).output().unwrap();

@@ -37,12 +37,12 @@ fn a_recovery_that_fails_at_any_request_ends_at_the_next_opening() {
         site.copy("intact", "store");
         let (data, left) = (format!("data-{requests}"), Arc::new(AtomicI64::new(requests)));
         let open = || Engine::open(Config::small(site.path(&data)));
-        let first = site.flaky(&data, &left).open_or_recover(open);
-        if first.is_ok() {
+        let Err(error) = site.flaky(&data, &left).open_or_recover(open) else {
             assert!(requests > 5);
             break;
-        } else if !site.path(&data).exists() {
-            assert!(first.unwrap_err().to_string().contains("an injected fault"));
+        };
+        if !site.path(&data).exists() {
+            assert!(error.to_string().contains("an injected fault"));
             continue;
         }
         assert!(requests > 0, "an opening in an outage creates nothing");
