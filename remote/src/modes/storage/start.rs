@@ -14,7 +14,7 @@ use crate::modes::positions::PositionWriter;
 use crate::reservation::Reservation;
 use crate::store::{ObjectStore, Prefixed, RetryingStore};
 use crate::threads::spawn_blocking;
-use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig};
+use crate::tier::{self, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierExt};
 use crate::wal::{Ownership, Wal, WalError};
 
 impl Inner {
@@ -106,7 +106,11 @@ async fn start_tier(
 ) -> Result<Arc<Tier>, WalError> {
     let ownership = tier::Ownership::Shared(OBJECT_WAL_OWNER, roles);
     match tier::open_tier(&log, store, None, config, ownership, None).await {
-        Ok(tier) => Ok(Arc::new(tier)),
+        Ok(tier) => {
+            // The store has these records already, so an upload that an exit cuts off loses no progress.
+            tier.assume_fast_link();
+            Ok(Arc::new(tier))
+        }
         Err(StartError::Tier(error)) => Err(error.into()),
         Err(error) => Err(invalid(error)),
     }

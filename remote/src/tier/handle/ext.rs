@@ -63,7 +63,7 @@ pub trait TierExt {
     /// [`set_metadata`](Self::set_metadata). Their objects get spare copies. Only the first call counts.
     fn set_metadata_prefix(&self, prefix: &'static str);
 
-    /// Skips the small first uploads that measure the link, so that a test gets objects of the full size.
+    /// Skips the small first uploads that measure the link, so that objects have their full size at once.
     fn assume_fast_link(&self);
 
     /// Whether `store` has the newest version of the manifest that this log knows.
