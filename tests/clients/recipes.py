@@ -103,17 +103,21 @@ class Site:
 
     @contextmanager
     def outage(self):
-        """MinIO fails every request. A directory fails every write, until the next start of the writer."""
+        """MinIO fails every request, and a directory every write."""
+        drafts = self.objects / ".drafts"
         if self.proxy:
             self.proxy.injected.clear()
             self.proxy.set_rule(lambda _: ERROR)
         else:
-            drafts = self.objects / ".drafts"
             assert drafts.is_dir()
-            soon("the outage", lambda: shutil.rmtree(drafts, ignore_errors=True) or not drafts.exists())
+            # The writer creates a missing folder again, so a file takes its place.
+            soon("the outage", lambda: shutil.rmtree(drafts, True) or drafts.touch() or drafts.is_file())
         yield
         if self.proxy:
             self.proxy.set_rule(None)
+        else:
+            drafts.unlink()
+            drafts.mkdir(exist_ok=True)
 
     def await_refusal(self):
         self.until("a failed request", lambda: not self.proxy or self.proxy.injected)

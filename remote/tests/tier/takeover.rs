@@ -364,11 +364,15 @@ fn records_stay_on_disk_while_the_store_is_seen_to_be_older() {
     let site = Site::new();
     site.run("data", "a", 0..1);
     site.copy("store", "older");
-    site.run("data", "a", 1..6);
+    site.run("data", &"a".repeat(100_000), 1..40);
     site.copy("older", "store");
+    let local_start = |engine: &Engine| engine.partition("p").unwrap().describe().wait().unwrap().local_start;
     let engine = site.open("data");
-    drop(engine.partition("p").unwrap().trim_local(Offset(6)).wait());
-    assert_eq!(take_over(&engine).unwrap(), []);
-    assert_eq!(read(&engine, "p"), (0, "aaaaaa".to_owned()));
+    engine.open_or_create("p", PartitionConfig::default().with_retention_bytes_max(Some(1))).unwrap();
+    // A close applies the retention.
+    engine.close().unwrap_err();
+    let engine = site.open("data");
+    assert_eq!((local_start(&engine), take_over(&engine).unwrap()), (Offset(0), vec![]));
     engine.close().unwrap();
+    assert!(local_start(&site.open("data")) > Offset(0), "the retention applies once the store has them");
 }
