@@ -83,7 +83,7 @@ tier status --from {bucket}
 tier verify --from {bucket}
 tier compact --from {bucket} --data-dir broker
 tier gc --from {bucket} --data-dir broker --dry-run
-recover --from {bucket} --data-dir recovered --yes
+recover --from {bucket} --data-dir recovered
 tier begin --to {bucket}-2 --data-dir recovered
 """
 

@@ -1,7 +1,7 @@
 //! `thalweg recover`: rebuilds a log from its object store after the disk is lost.
 
 use std::fs;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -77,7 +77,8 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     })?;
     let is_broker = root.partitions.values().any(|it| it.meta.name == METADATA_NAME);
     name_what_is_missing(&root, is_broker);
-    if !args.drill {
+    // A fenced broker exits at once, so its scripts need no consent. A fenced program goes on unnoticed.
+    if !args.drill && (!is_broker || std::io::stdin().is_terminal()) {
         let question = "Take the store from its owner? To only test a recovery, use --drill.";
         args.consent.require(question, "nothing was changed")?;
     }
