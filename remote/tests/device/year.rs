@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tempfile::TempDir;
+use thalweg::internal::block_on;
 use thalweg::{AppendError, Config, Engine, Offset, PartitionConfig, ReadFrom};
 use thalweg_io::isolation::ran_in_child;
 use thalweg_io::sim::system::skip_seconds;
 use thalweg_remote::internal::store::Hooked;
+use thalweg_remote::internal::tier::read_catalog;
 use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::subscriptions::{Cursors, Subscription};
@@ -29,7 +31,8 @@ const READINGS: &str = "readings";
 const ALARMS: &str = "alarms";
 const EMPTY: &str = "empty";
 /// A year's uploads are merged and collected, although no run lasts until a pass is due.
-const OBJECTS_MAX: usize = 150;
+const USED_OBJECTS_MAX: usize = DAYS / 2;
+const UNUSED_OBJECTS_MAX: usize = 40;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -388,8 +391,14 @@ fn simulate(seed: u64) {
     world.ledger.check_uploaded(None);
     let on_disk = engine.partition(READINGS).unwrap().describe().wait().unwrap();
     assert!(on_disk.log_end.0 - on_disk.local_start.0 < 200, "retention does not free the disk: {on_disk:?}");
-    let objects = thalweg::internal::block_on(world.bucket.list("", "", usize::MAX)).unwrap();
-    assert!(objects.len() <= OBJECTS_MAX, "the store has {} objects: {objects:?}", objects.len());
+    engine.close().unwrap();
+    let objects = block_on(world.bucket.list("segment/", "", usize::MAX)).unwrap().len();
+    let used = block_on(read_catalog(&world.bucket)).unwrap().objects.len();
+    println!("the store has {objects} objects, of which {used} are in use");
+    assert!(
+        used <= USED_OBJECTS_MAX && objects - used <= UNUSED_OBJECTS_MAX,
+        "{used} of {objects} are in use"
+    );
 }
 
 #[test]
