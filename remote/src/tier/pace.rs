@@ -19,7 +19,7 @@ const FIRST_BYTES_PER_S: f64 = 65_536.0;
 const ROUND_TIME_MIN: Duration = Duration::from_secs(2);
 /// A round is limited because commands wait for its end.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(30);
-/// The round that an exit cuts off, and each commit, may waste the upload time divided by this.
+/// A round that an exit cuts off wastes at most an eighth of the upload time. So do the commits.
 const WASTE_ONE_IN: u32 = 8;
 /// Below this, the requests of a round would cost more than its records.
 const ROUND_BYTES_MIN: u64 = 32 << 10;

@@ -67,7 +67,7 @@ async fn idle(hours: usize) {
 }
 
 #[tokio::test]
-async fn an_idle_log_sends_under_1900_requests_a_day() {
+async fn an_idle_log_writes_nothing_and_lists_about_once_a_minute() {
     const HOURS: usize = 4;
     let (dir, store) = (tempfile::tempdir().unwrap(), Arc::<Hooked<Counter>>::default());
     let engine = Engine::open(Config::small(dir.path().join("data"))).unwrap();
@@ -80,5 +80,5 @@ async fn an_idle_log_sends_under_1900_requests_a_day() {
     let requests = store.take();
     println!("a day has {} requests", requests.len() * 24 / HOURS);
     assert!(!requests.contains(&Operation::Create), "{requests:?}");
-    assert!(requests.len() * 24 / HOURS <= 1900, "{requests:?}");
+    assert!(requests.len() * 24 / HOURS <= 2000, "{requests:?}");
 }

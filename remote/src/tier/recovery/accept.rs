@@ -121,7 +121,7 @@ impl Acceptance {
         }
         check_recoverable(&*store, &root)?;
         let starts = Starts::new(copy, identity);
-        // A takeover that was interrupted has left the first of these owners, and a drill has the second.
+        // An interrupted takeover leaves the inverted identity as the owner. A drill copies the owner's.
         let is_related = !is_foreign
             || [!identity, copied.owner].contains(&root.owner)
             || starts.are_in(&*store).await.map_err(TierError::from)?;
@@ -176,8 +176,8 @@ impl Acceptance {
         self.manifest.catalog().read()
     }
 
-    /// Fences an owner that may still run, and adds its last commits to the plan. None runs on an empty or an
-    /// older store, which a further version would no longer show to be older after a crash.
+    /// Fences an owner that may still run, and adds its last commits to the plan. An empty or older store has
+    /// no running owner. It gets no new version either, which after a crash would hide that it is older.
     pub(crate) async fn fence(&mut self) -> Result<(), TierError> {
         let planned = self.root().number;
         if planned == 0 || self.is_store_older && !self.is_directory_older {
@@ -262,8 +262,8 @@ impl Acceptance {
             self.lose(&meta.name, unproven.start, unproven.end.min(meta.start));
             self.replaced.push(replacement());
         } else {
-            // If one side has removed all offsets that both may have given out, nothing can be compared.
-            // The other side's records there go too, and no trim was meant for them.
+            // If one side has trimmed all offsets that both may have given out, nothing can be compared.
+            // That trim also removes the other side's records at those offsets, so they count as lost.
             if self.is_directory_older && meta.start >= end {
                 self.lose(&meta.name, unproven.start, end);
             } else if self.is_directory_older {
@@ -431,7 +431,7 @@ async fn create_partition(log: &Log, entry: &PartitionEntry) -> Result<TieredPar
     }
     let mut config = entry.meta.config;
     if !config.tiered {
-        // A new partition cannot have one.
+        // Only a tiered partition can be created with a store retention.
         config.store_retention = Retention::default();
     }
     let partition = log.start_recreate(name, config).await.map_err(failed)?;
