@@ -109,14 +109,15 @@ def settings(fields):
     later = {8: "compact_lag_ms", 16: "segment_age_max_ms", 32: "segment_bytes_max"}
     found |= {name: fields.number("Q") for flag, name in later.items() if flags & flag}
     more = fields.number("B") if flags & 128 else 0
-    check(more < 64 and bool(more) == bool(flags & 128), "settings flags")
-    found |= {name: True for name, flag in [("tiered", flags & 64), ("expire_by_timestamp", more & 1)] if flag}
+    check(more < 128 and bool(more) == bool(flags & 128), "settings flags")
+    switches = {"tiered": flags & 64, "expire_by_timestamp": more & 1, "compress": more & 64}
+    found |= {name: True for name, flag in switches.items() if flag}
     found |= {"stated": [fields.number("Q") for _ in range(4)]} if more & 2 else {}
     in_store = {4: "store_bytes_max", 8: "store_age_max_ms"}
     found |= {name: fields.number("Q") for flag, name in in_store.items() if more & flag}
     found |= {"stated_store": [fields.number("Q") for _ in range(3)]} if more & 16 else {}
     if more & 32:
         known = fields.number("H")
-        check(known < 1 << 11 and not more & 18, "settings statement")
-        found["statement"] = [fields.number("Q") if known >> at & 1 else None for at in range(11)]
+        check(known < 1 << 12 and not more & 18, "settings statement")
+        found["statement"] = [fields.number("Q") if known >> at & 1 else None for at in range(12)]
     return found

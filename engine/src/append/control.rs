@@ -22,7 +22,8 @@ pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
 fn fit_to_format(config: PartitionConfig, version: u8) -> Result<PartitionConfig, ControlError> {
     let fitting = [config, config.without_statement()].into_iter().find(|it| format_version(it) <= version);
     fitting.ok_or_else(|| {
-        let reason = "a cluster's node keeps its format; leave expire_by_timestamp and store_retention off";
+        let reason = "a cluster's node keeps its format; leave compress, expire_by_timestamp and \
+                      store_retention off";
         ControlError::Upgrade(reason.to_owned())
     })
 }

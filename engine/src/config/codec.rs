@@ -35,13 +35,14 @@ fn more_flags(config: &PartitionConfig) -> u8 {
         | u8::from(config.store_retention.age_max_ms.is_some()) << 3
         | u8::from(has_group(STATED_STORE)) << 4
         | u8::from(last.is_current) << 5
+        | u8::from(config.compress) << 6
 }
 
 /// The first format version that can store these settings.
 pub(crate) fn format_version(config: &PartitionConfig) -> u8 {
     match more_flags(config) {
         0 => 1,
-        _ if config.stated.last.is_current => NEWEST_VERSION,
+        _ if config.stated.last.is_current || config.compress => NEWEST_VERSION,
         _ => HISTORY_VERSION,
     }
 }
@@ -54,7 +55,7 @@ pub(crate) fn format_version(config: &PartitionConfig) -> u8 {
 ///             [bytes_max:u64] [age_max_ms:u64] tombstone_age_ms:u64
 ///             [compact_lag_ms:u64] [segment_age_max_ms:u64] [segment_bytes_max:u64]
 ///             [more:u8 (1 expire by timestamp, 2 stated, 4 store bytes, 8 store age,
-///                       16 stated for the store, 32 statement)]
+///                       16 stated for the store, 32 statement, 64 compress)]
 ///             [stated:4*u64] [store_bytes_max:u64] [store_age_max_ms:u64] [stated_store:3*u64]
 ///             [statement: settings:u16, and a u64 for each of its bits]
 /// ```
@@ -125,7 +126,7 @@ pub fn read_settings(fields: &mut Fields<'_>) -> Result<PartitionConfig, Malform
         return Ok(config);
     }
     let more = fields.u8("settings flags")?;
-    config.expire_by_timestamp = more & 1 != 0;
+    (config.expire_by_timestamp, config.compress) = (more & 1 != 0, more & 64 != 0);
     let mut given = |flag: u8, field| (more & flag != 0).then(|| fields.u64(field)).transpose();
     for at in STATED_LOCAL {
         let number = given(2, "settings stated")?.filter(|it| *it != default_number(at));

@@ -86,6 +86,10 @@ pub struct PartitionConfig {
     /// [`with_tiered(false)`](Self::with_tiered): assigning `false` to the field states nothing. With a
     /// `retention` and no `store_retention`, it must state this setting. Replicas are local by default.
     pub tiered: bool,
+    /// Compress the records on disk: large batches as they are committed, and the others when sealing or a
+    /// rewrite copies them. Readers get the same batches, and `retention` counts the compressed bytes. A
+    /// change applies to what is written from then on. Default: false.
+    pub compress: bool,
     /// Which settings are stated. The `with_` methods maintain this field, so leave it at its default.
     #[serde(skip)]
     pub stated: Stated,
@@ -113,6 +117,7 @@ impl Default for PartitionConfig {
             segment_age_max_ms: None,
             segment_bytes_max: None,
             tiered: false,
+            compress: false,
             stated: Stated::default(),
         }
     }

@@ -7,6 +7,7 @@
 //! Releases before 0.3.0 ignored a stated value that keeps less, and programs may still state such values.
 //! The first statement to a partition of theirs is therefore stored without applying those.
 
+use std::cmp::Ordering::{self, Greater, Less};
 use std::hash::{Hash, Hasher};
 
 use crate::config::{PartitionConfig, Retention};
@@ -53,8 +54,8 @@ impl Value for bool {
 /// One setting of a partition.
 struct Setting {
     name: &'static str,
-    /// Whether a lower number keeps less. Otherwise a higher one does.
-    lower_keeps_less: bool,
+    /// How a number that keeps less compares with one that keeps more. None if all keep the same.
+    less_if: Option<Ordering>,
     number: fn(&PartitionConfig) -> u64,
     differs: fn(&PartitionConfig, &PartitionConfig) -> bool,
     copy: fn(from: &PartitionConfig, to: &mut PartitionConfig),
@@ -63,18 +64,17 @@ struct Setting {
 
 impl Setting {
     fn keeps_less(&self, config: &PartitionConfig, than: &PartitionConfig) -> bool {
-        let (number, other) = ((self.number)(config), (self.number)(than));
-        if self.lower_keeps_less { number < other } else { number > other }
+        self.less_if == Some((self.number)(config).cmp(&(self.number)(than)))
     }
 }
 
 /// Defines [`SETTINGS`], and the method that states each of them.
 macro_rules! settings {
-    ($($method:ident($type:ty): $first:ident $(.$second:ident)?, $lower_keeps_less:literal;)*) => {
+    ($($method:ident($type:ty): $first:ident $(.$second:ident)?, $less_if:expr;)*) => {
         /// All settings, in their stored order.
         const SETTINGS: [Setting; COUNT] = [$(Setting {
             name: concat!(stringify!($first) $(, ".", stringify!($second))?),
-            lower_keeps_less: $lower_keeps_less,
+            less_if: $less_if,
             number: |config| config.$first$(.$second)?.number(),
             differs: |one, other| one.$first$(.$second)? != other.$first$(.$second)?,
             copy: |from, to| to.$first$(.$second)? = from.$first$(.$second)?,
@@ -93,23 +93,24 @@ macro_rules! settings {
 }
 
 /// The number of settings.
-pub(super) const COUNT: usize = 11;
+pub(super) const COUNT: usize = 12;
 /// How many of them the statements of release 0.2.0 have.
 pub(super) const COUNT_0_2_0: usize = 7;
 const _: () = assert!(COUNT <= u16::BITS as usize);
 
 settings! {
-    with_retention_bytes_max(Option<u64>): retention.bytes_max, true;
-    with_retention_age_max_ms(Option<u64>): retention.age_max_ms, true;
-    with_tombstone_age_ms(u64): tombstone_age_ms, true;
-    with_compact_lag_ms(u64): compact_lag_ms, true;
-    with_store_retention_bytes_max(Option<u64>): store_retention.bytes_max, true;
-    with_store_retention_age_max_ms(Option<u64>): store_retention.age_max_ms, true;
-    with_tiered(bool): tiered, true;
-    with_compact(bool): compact, false;
-    with_expire_by_timestamp(bool): expire_by_timestamp, false;
-    with_segment_age_max_ms(Option<u64>): segment_age_max_ms, true;
-    with_segment_bytes_max(Option<u64>): segment_bytes_max, true;
+    with_retention_bytes_max(Option<u64>): retention.bytes_max, Some(Less);
+    with_retention_age_max_ms(Option<u64>): retention.age_max_ms, Some(Less);
+    with_tombstone_age_ms(u64): tombstone_age_ms, Some(Less);
+    with_compact_lag_ms(u64): compact_lag_ms, Some(Less);
+    with_store_retention_bytes_max(Option<u64>): store_retention.bytes_max, Some(Less);
+    with_store_retention_age_max_ms(Option<u64>): store_retention.age_max_ms, Some(Less);
+    with_tiered(bool): tiered, Some(Less);
+    with_compact(bool): compact, Some(Greater);
+    with_expire_by_timestamp(bool): expire_by_timestamp, Some(Greater);
+    with_segment_age_max_ms(Option<u64>): segment_age_max_ms, Some(Less);
+    with_segment_bytes_max(Option<u64>): segment_bytes_max, Some(Less);
+    with_compress(bool): compress, None;
 }
 
 /// What the log notes about a [`PartitionConfig`]: which of its settings are stated.

@@ -24,6 +24,8 @@ pub struct DumpedSettings {
     pub tiered: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub expire_by_timestamp: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_bytes_max: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,6 +44,7 @@ impl From<&PartitionConfig> for DumpedSettings {
             segment_bytes_max: config.segment_bytes_max,
             tiered: config.tiered,
             expire_by_timestamp: config.expire_by_timestamp,
+            compress: config.compress,
             store_bytes_max: config.store_retention.bytes_max,
             store_age_max_ms: config.store_retention.age_max_ms,
         }

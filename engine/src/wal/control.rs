@@ -236,7 +236,8 @@ mod tests {
             ..PartitionConfig::default()
         };
         check(Control::Create { partition: PartitionId(1), config, name: "größe".into() });
-        let config = config.with_expire_by_timestamp(true).with_all_stated().for_opening();
+        let config =
+            config.with_expire_by_timestamp(true).with_compress(true).with_all_stated().for_opening();
         check(Control::Configure { partition: PartitionId(1), config });
         check(Control::Delete { partition: PartitionId(2) });
         check(Control::Trim { partition: PartitionId(3), log_start: Offset(u64::MAX) });

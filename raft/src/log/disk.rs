@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use thalweg::detail::ReplicaInfo;
-use thalweg::internal::retry_fetch;
-use thalweg::{AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica};
+use thalweg::internal::{PartitionExt, retry_fetch};
+use thalweg::{AppendError, FetchOptions, LeaderEpoch, Log, Offset, PartitionConfig, PartitionId, Replica};
 use thalweg_io::mutex::lock;
 
 use crate::encoding::{decode, encode};
@@ -27,6 +27,20 @@ pub(super) const BATCH_EPOCH: LeaderEpoch = LeaderEpoch(0);
 pub(super) const WRITE_OVERHEAD_BYTES: u64 = 4 * FRAMING_BYTES;
 /// Bounds on the bytes of one fetch.
 const FETCH_BYTES: (u64, u64) = (16 << 10, 1 << 20);
+
+/// The replica of this name, with the stated `settings`. A new one goes to `shard`.
+pub(super) async fn open_or_create(
+    log: &Log,
+    name: String,
+    settings: PartitionConfig,
+    shard: Option<usize>,
+) -> Result<Replica> {
+    let Ok(partition) = log.partition(&name) else {
+        return Ok(log.create_replica(&name, settings, shard).await?);
+    };
+    partition.restate(settings).await?;
+    Ok(partition.to_replica().await?)
+}
 
 pub(super) fn describe(replica: &Replica) -> Result<ReplicaInfo> {
     Ok(wait(replica.describe()).ok_or(AppendError::Closed)?)

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use thalweg::{LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaWrite};
 use thalweg_io::mutex::lock;
 
-use crate::log::disk::describe;
+use crate::log::disk::{describe, open_or_create};
 use crate::log::fencing::fence;
 use crate::wait::block_on;
 use crate::{Error, Result};
@@ -31,6 +31,7 @@ struct Pool {
 pub(super) struct Slots {
     log: Log,
     prefix: String,
+    settings: PartitionConfig,
     /// Of all writes, so that a later store can fence them.
     epoch: LeaderEpoch,
     pool: Mutex<Pool>,
@@ -42,18 +43,19 @@ impl Slots {
     pub(super) fn open(
         log: &Log,
         prefix: String,
+        settings: PartitionConfig,
         epoch: LeaderEpoch,
         in_use: impl Fn(u64) -> bool,
     ) -> Result<Arc<Slots>> {
         let mut partitions = log.partitions();
         partitions.retain(|partition| partition.name().starts_with(&prefix));
         fence(partitions.iter().map(|partition| (partition.clone(), epoch)))?;
-        let slots = Slots { log: log.clone(), prefix, epoch, pool: Mutex::default() };
+        let slots = Slots { log: log.clone(), prefix, settings, epoch, pool: Mutex::default() };
         for partition in partitions {
             let number =
                 partition.name().strip_prefix(&slots.prefix).and_then(|text| text.parse::<u32>().ok());
             let Some(number) = number.map(u64::from) else { continue };
-            let replica = block_on(partition.to_replica())?;
+            let replica = block_on(open_or_create(log, partition.name().to_owned(), settings, None))?;
             let info = describe(&replica)?;
             let slot = Slot { number, replica, end: info.log_end.0 };
             let mut pool = lock(&slots.pool);
@@ -81,7 +83,7 @@ impl Slots {
             pool.next_number += 1;
             drop(pool);
             let name = format!("{}{number}", self.prefix);
-            let replica = block_on(self.log.create_replica(&name, PartitionConfig::default(), None))?;
+            let replica = block_on(open_or_create(&self.log, name, self.settings, None))?;
             Slot { number, replica, end: 0 }
         };
         Ok(Lease { slots: self.clone(), slot, is_stored: AtomicBool::new(false) })

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, Weak};
 
-use thalweg::detail::OpeningReplica;
 use thalweg::internal::{LogExt, RestoreExt};
 use thalweg::{AppendError, Log, PartitionConfig};
 use thalweg_io::mutex::{lock, unpoisoned};
 
 use crate::encoding::{FRAME_BYTES_MAX, decode};
-use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES};
+use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES, open_or_create};
 use crate::log::fencing::{Probe, fence};
 use crate::log::group::{Group, GroupLog};
 use crate::log::records::{Kind, Pointer};
@@ -36,11 +35,14 @@ pub struct StoreConfig {
     /// that state. It is needed once after each restore, unless each group's log shows that the group has
     /// only one member. Default: false.
     pub accepts_restore: bool,
+    /// Turns the [compression](PartitionConfig::compress) of entries and snapshots on or off, for each group
+    /// when it is opened. By default a group stays as it is, and a new one is not compressed.
+    pub compress: Option<bool>,
 }
 
 impl Default for StoreConfig {
     fn default() -> StoreConfig {
-        StoreConfig { name: "raft".to_owned(), cache_bytes: 32 << 20, accepts_restore: false }
+        StoreConfig { name: "raft".to_owned(), cache_bytes: 32 << 20, accepts_restore: false, compress: None }
     }
 }
 
@@ -82,17 +84,14 @@ struct Inner {
     log: Log,
     /// Of the names of the groups' partitions.
     prefix: String,
+    /// The settings of those partitions.
+    settings: PartitionConfig,
     shared: Arc<Shared>,
     groups: Mutex<BTreeMap<u64, Arc<Group>>>,
 }
 
 /// An engine's stores, by name.
 type OpenStores = Mutex<BTreeMap<String, Weak<Inner>>>;
-
-fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
-    let create = |_| log.create_replica(name, PartitionConfig::default(), Some(shard));
-    log.partition(name).map_or_else(create, |partition| partition.to_replica())
-}
 
 /// Whether the store comes from a backup, and has to prove that it may open.
 fn needs_proof(log: &Log, config: &StoreConfig) -> Result<bool> {
@@ -115,7 +114,7 @@ impl RaftStore {
         RaftStore::open_with(log, StoreConfig::default())
     }
 
-    /// As [`open`](Self::open), with settings. A store that is open already keeps its cache size.
+    /// As [`open`](Self::open), with settings. A store that is open already keeps the settings that it has.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -137,7 +136,7 @@ impl RaftStore {
         if is_restored && !needs_proof {
             log.set_restore_handled(&restore).map_err(Error::Io)?;
         }
-        let store = RaftStore::load(log, &config.name, config.cache_bytes)?;
+        let store = RaftStore::load(log, &config)?;
         if needs_proof {
             store.check_sole_member()?;
             log.set_restore_handled(&restore).map_err(Error::Io)?;
@@ -179,7 +178,10 @@ impl RaftStore {
         probes.into_iter().try_fold(true, |so_far, probe| Ok(so_far && probe.all_accepted()?))
     }
 
-    fn load(log: &Log, name: &str, cache_bytes: u64) -> Result<RaftStore> {
+    fn load(log: &Log, config: &StoreConfig) -> Result<RaftStore> {
+        let StoreConfig { ref name, cache_bytes, compress, .. } = *config;
+        let plain = PartitionConfig::default();
+        let settings = compress.map_or(plain, |compress| plain.with_compress(compress));
         let (prefix, limit) = (format!("{name}/group/"), u64::from(log.limits().batch_bytes_max));
         if limit < 2 * WRITE_OVERHEAD_BYTES {
             let least = 2 * WRITE_OVERHEAD_BYTES;
@@ -190,7 +192,7 @@ impl RaftStore {
         let groups: BTreeSet<_> = partitions.iter().map(|partition| partition.id()).collect();
         let (mut state_logs, mut in_use) = (Vec::new(), BTreeSet::new());
         for shard in 0..log.shards() {
-            let replica = block_on(open_or_create(log, &format!("{name}/state/{shard}"), shard))?;
+            let replica = block_on(open_or_create(log, format!("{name}/state/{shard}"), plain, Some(shard)))?;
             let state_log = StateLog::open(replica, &groups, limit)?;
             for pointer in state_log.all(Kind::Snapshot) {
                 in_use.insert(decode::<Pointer>("a snapshot pointer", pointer)?.slot);
@@ -199,12 +201,19 @@ impl RaftStore {
         }
         let epoch = |shard: usize| lock(&state_logs[shard]).epoch;
         fence(partitions.iter().map(|partition| (partition.clone(), epoch(partition.shard()))))?;
-        let slots = Slots::open(log, format!("{name}/snapshot/"), epoch(0), |slot| in_use.contains(&slot))?;
+        let slots =
+            Slots::open(log, format!("{name}/snapshot/"), settings, epoch(0), |slot| in_use.contains(&slot))?;
         let entry_bytes_max = (limit - WRITE_OVERHEAD_BYTES).min(FRAME_BYTES_MAX / 2);
         let (open_groups, is_replaced) = Default::default();
         let shared =
             Arc::new(Shared { state_logs, slots, entry_bytes_max, cache_bytes, open_groups, is_replaced });
-        Ok(RaftStore(Arc::new(Inner { log: log.clone(), prefix, shared, groups: Mutex::default() })))
+        Ok(RaftStore(Arc::new(Inner {
+            log: log.clone(),
+            prefix,
+            settings,
+            shared,
+            groups: Mutex::default(),
+        })))
     }
 
     /// The ids of all groups, ascending.
@@ -232,10 +241,10 @@ impl RaftStore {
         let missing: BTreeSet<u64> = ids.iter().copied().filter(|id| !open.contains_key(id)).collect();
         let start = |id: &u64| {
             let shard = (id % self.0.log.shards() as u64) as usize;
-            open_or_create(&self.0.log, &format!("{}{id}", self.0.prefix), shard)
+            open_or_create(&self.0.log, format!("{}{id}", self.0.prefix), self.0.settings, Some(shard))
         };
         let replicas = block_on(futures_util::future::join_all(missing.iter().map(start)));
-        let replicas = replicas.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let replicas = replicas.into_iter().collect::<Result<Vec<_>>>()?;
         let infos: Vec<_> = replicas.iter().map(thalweg::Replica::describe).collect();
         for ((id, replica), info) in missing.into_iter().zip(replicas).zip(infos) {
             let info = wait(info).ok_or(AppendError::Closed)?;

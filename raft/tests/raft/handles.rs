@@ -31,6 +31,37 @@ fn a_store_from_a_backup_opens_only_once_the_restore_is_accepted() {
 }
 
 #[test]
+fn a_store_compresses_its_groups_and_snapshots_until_it_is_told_not_to() {
+    let disk = SimDisk::new(1);
+    let mut want = Vec::new();
+    for (term, (compress, is_on)) in
+        (1..).zip([(None, false), (Some(true), true), (None, true), (Some(false), false)])
+    {
+        let engine = open(&disk);
+        engine.run(|log| {
+            let mut config = StoreConfig::default();
+            config.compress = compress;
+            let group = RaftStore::open_with(log, config).unwrap().group(1).unwrap();
+            assert!(contents(&group).2 == want);
+            let saved = |name| {
+                let info = engine.0.borrow_mut().block_on(log.partition(name).unwrap().describe()).unwrap();
+                assert_eq!(info.config.compress, is_on, "{name}");
+                info.unpacked_bytes - info.bytes
+            };
+            // Each save replaces the second half of the one before it.
+            let (before, first) = (saved("raft/group/1"), 1 + 20 * (term - 1));
+            let added = entries(term, first..=first + 39, 200);
+            group.save(Some(HardState::new(term, 1, first)), &added).unwrap();
+            want.splice(first as usize - 1.., added);
+            assert_eq!(saved("raft/group/1") > before + 2000, is_on);
+            snapshot(&group, term, first, 10_000).unwrap();
+            saved("raft/snapshot/0");
+        });
+        disk.kill();
+    }
+}
+
+#[test]
 fn a_second_store_spares_the_first() {
     let disk = SimDisk::new(1);
     open(&disk).run(|log| {

@@ -72,6 +72,7 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     said.extend(later.into_iter().filter_map(|(name, value)| Some((name, value?.to_string()))));
     said.extend(config.tiered.then(|| ("tiered", true.to_string())));
     said.extend(config.expire_by_timestamp.then(|| ("expire_by_timestamp", true.to_string())));
+    said.extend(config.compress.then(|| ("compress", true.to_string())));
     let last = thalweg::internal::last_statement(config);
     // Version 3 stores the default of a setting that is not stated.
     let defaults = [u64::MAX, u64::MAX, 86_400_000, 0, u64::MAX, u64::MAX, 0];
@@ -83,7 +84,7 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     said.extend(config.store_retention.bytes_max.map(|it| ("store_bytes_max", it.to_string())));
     said.extend(config.store_retention.age_max_ms.map(|it| ("store_age_max_ms", it.to_string())));
     said.extend(limits("stated_store", 4..7));
-    let statement = Vec::from_iter((0..11).map(|at| or_null(last.get(at)))).join(", ");
+    let statement = Vec::from_iter((0..12).map(|at| or_null(last.get(at)))).join(", ");
     said.extend(last.is_current.then(|| ("statement", format!("[{statement}]"))));
     said
 }

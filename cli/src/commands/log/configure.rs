@@ -37,6 +37,9 @@ pub(crate) struct ConfigureArgs {
     /// Keep the tombstones of a compacted partition this long
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, group = "change")]
     tombstone_age: Option<u64>,
+    /// Whether to compress the records that are written to the disk from now on
+    #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
+    compress: Option<bool>,
     /// Whether to upload the records to the object store; the retention then says how much stays on disk
     #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
     tiered: Option<bool>,
@@ -63,6 +66,7 @@ impl ConfigureArgs {
             .given(self.expire_by_timestamp, PartitionConfig::with_expire_by_timestamp)
             .given(self.compact, PartitionConfig::with_compact)
             .given(self.tombstone_age, PartitionConfig::with_tombstone_age_ms)
+            .given(self.compress, PartitionConfig::with_compress)
             .0
     }
 }
@@ -74,11 +78,12 @@ pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitC
     if args.tiered == Some(true) {
         store::require(&engine)?;
     }
-    // A topic always counts from the arrival, and its broker decides what the store keeps.
+    // A topic always counts from the arrival, its producers compress, and its broker decides what the store
+    // keeps.
     let sets_store =
         args.tiered.is_some() || args.store_retention_bytes.or(args.store_retention_age).is_some();
-    let change =
-        if args.expire_by_timestamp == Some(true) || sets_store { Change::Write } else { Change::Shrink };
+    let turns_on = [args.expire_by_timestamp, args.compress].contains(&Some(true));
+    let change = if turns_on || sets_store { Change::Write } else { Change::Shrink };
     ownership::check(&engine, &config.data_dir, &args.name, change)?;
     let partition = open::partition(&engine, &args.name)?;
     let is_compacted = args.compact.unwrap_or(open::describe(&engine, &partition)?.config.compact);

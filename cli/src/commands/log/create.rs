@@ -38,6 +38,9 @@ pub(crate) struct CreateArgs {
     /// Keep the tombstones of a compacted partition this long [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
+    /// Compress the records on disk
+    #[arg(long)]
+    compress: bool,
     /// Upload the records to the object store, so that the retention only frees the disk; --tiered=false
     /// keeps them local [default: true in a log with a store, where a retention needs this flag]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
@@ -78,6 +81,7 @@ impl CreateArgs {
             .given(self.expire_by_timestamp.then_some(true), PartitionConfig::with_expire_by_timestamp)
             .given(self.compact.then_some(true), PartitionConfig::with_compact)
             .given(self.tombstone_age, PartitionConfig::with_tombstone_age_ms)
+            .given(self.compress.then_some(true), PartitionConfig::with_compress)
             .given(self.shard, PartitionConfig::with_shard)
             .0
     }

@@ -23,6 +23,7 @@ fn each_setting() -> [PartitionConfig; COUNT] {
         nothing().with_expire_by_timestamp(true),
         nothing().with_segment_age_max_ms(Some(1)),
         nothing().with_segment_bytes_max(Some(1)),
+        nothing().with_compress(true),
     ]
 }
 
@@ -43,6 +44,7 @@ fn every_field_is_a_setting() {
         segment_age_max_ms: Some(1),
         segment_bytes_max: Some(1),
         tiered: true,
+        compress: true,
         stated: Stated::default(),
     };
     assert_eq!(each_setting().iter().fold(nothing(), |so_far, it| so_far.after(it)), want);
@@ -67,13 +69,14 @@ fn each_setting_is_applied_once_and_can_be_stated_back_to_its_default() {
 #[test]
 fn the_first_statement_to_an_older_partition_applies_only_what_keeps_more() {
     for (setting, stated) in SETTINGS.iter().zip(each_setting()) {
-        let keeps_more = ["compact_lag_ms", "tiered"].contains(&setting.name);
+        let keeps_more = ["compact_lag_ms", "tiered", "compress"].contains(&setting.name);
         let first = opened(nothing(), stated);
         assert_eq!(first.values(), if keeps_more { stated } else { nothing() }, "{}", setting.name);
         assert_eq!(stated.keeping_less(&first).len(), usize::from(!keeps_more));
         assert_eq!(opened(first, stated), first);
         let back = opened(stated, stating(nothing(), [setting.name]));
-        assert_eq!(back.values(), if keeps_more { stated } else { nothing() }, "{}", setting.name);
+        let stays = keeps_more && setting.less_if.is_some();
+        assert_eq!(back.values(), if stays { stated } else { nothing() }, "{}", setting.name);
     }
     let stated = age(5).with_compact(true);
     assert_eq!(stated.keeping_less(&nothing()), ["retention.age_max_ms=5", "compact=true"]);

@@ -129,6 +129,10 @@ fn a_directory_that_keeps_format_2_gets_none_of_the_newer_settings() {
         let refused = host.create_with("p", keeping(5000).with_expire_by_timestamp(true)).await;
         assert_matches!(refused, Err(ControlError::Upgrade(_)));
         host.create_with("p", keeping(5000)).await.unwrap();
+        assert_matches!(
+            configure(&mut host, nothing().with_compress(true)).await,
+            Err(ControlError::Upgrade(_))
+        );
         assert_eq!(run(&mut host, keeping(30_000)).await, keeping(30_000));
         // Nothing has recorded the statement, so each one counts as the first.
         configure(&mut host, keeping(5000)).await.unwrap();
