@@ -227,7 +227,8 @@ pub struct GroupConfig {
     /// but the next group still accumulates while a write is in flight.
     pub linger_us: u32,
     /// The size of a full group, a multiple of 4,096 bytes. `auto` is 1 MiB, beyond which devices get no
-    /// faster, or as much as the WAL files of an existing directory hold.
+    /// faster, or as much as the WAL files of an existing directory hold. Before compression, a group may
+    /// have twice as many bytes.
     #[serde(with = "auto")]
     pub bytes_max: u32,
     /// The most groups in flight. With 2 or more, commits overlap if they are large, or if that lowers the

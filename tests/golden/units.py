@@ -1,12 +1,13 @@
 """Unpacks the compressed units of docs/internals/format.md."""
 
 import ctypes
+import re
 import struct
 
 from fields import Fields, check, crc32c
 
 
-def lz4(data: bytes) -> bytes:
+def lz4_block(data: bytes) -> bytes:
     fields, out = Fields(data), bytearray()
 
     def length(nibble: int) -> int:
@@ -25,6 +26,24 @@ def lz4(data: bytes) -> bytes:
         check(0 < back <= len(out), "LZ4 match")
         for _ in range(length(token & 15) + 4):
             out.append(out[-back])
+
+
+def lz4(data: bytes) -> bytes:
+    fields, blocks, counts = Fields(data), [], []
+    while fields.at < len(data):
+        stored, size, records = fields.numbers("III")
+        blocks.append(lz4_block(fields.take(stored)))
+        check(len(blocks[-1]) == size, "length of an LZ4 block")
+        counts.append(records)
+    if counts != [0]:
+        length, *_, span, count = Fields(blocks[0][4:]).numbers("IIIQII")
+        check(length == sum(map(len, blocks)) and span == count == sum(counts), "records of LZ4 blocks")
+        for block, records in zip([blocks[0][64:], *blocks[1:]], counts, strict=True):
+            inside = Fields(block)
+            for _ in range(records):
+                inside.take(inside.uvarint())
+            inside.end()
+    return b"".join(blocks)
 
 
 def zstd(data: bytes, size: int) -> bytes:
@@ -50,3 +69,17 @@ def unpack(codec: int, body: bytes, size: int, offset: int) -> list[bytes]:
         offset += span
     check(body[:4] == struct.pack("<I", crc32c(b"".join(it[:4] for it in batches))), "unit digest")
     return batches
+
+
+def unpacked(data: bytes) -> bytes:
+    """A file or object, followed by the contents of every intact unit in it, for tests that search files."""
+    found = [data]
+    for at in (kind.start() - 48 for kind in re.finditer(b"\x03[\x01\x02]", data)):
+        if at < 0 or at % 8 or at + 68 > len(data):
+            continue
+        crc, length, codec, size = struct.unpack_from("<II41xBI", data, at)
+        is_plausible = 68 < length < size <= 64 << 20 and at + length <= len(data)
+        if is_plausible and crc == crc32c(data[at + 4 : at + length]):
+            body = data[at + 68 : at + length]
+            found.append(lz4(body) if codec == 1 else zstd(body, size))
+    return b"".join(found)

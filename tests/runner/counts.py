@@ -9,6 +9,7 @@ THALWEG_SIM_SEEDS        +1000   simulated worlds
 THALWEG_SIM_TRUNCATING   +1000   simulated worlds of replicas
 THALWEG_SIM_BACKUPS      +1000   simulated worlds of backups
 THALWEG_SIM_APPENDERS    +1000   simulated worlds with appenders
+THALWEG_SIM_COMPRESSED   +1000   simulated worlds with compressed partitions
 THALWEG_YEAR_SEEDS       +2      simulated logs that age
 THALWEG_YEAR_DAYS        365     days of each
 THALWEG_RAFT_SEEDS       +300    simulated Raft clusters

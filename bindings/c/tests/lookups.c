@@ -102,9 +102,14 @@ int main(void) {
     ThalwegLog *log, *view;
     ThalwegPartition *events, *seen;
     IS(thalweg_open("data", THALWEG_SMALL, &log), OK);
-    IS(thalweg_create(log, "events", &events), OK);
+    IS(thalweg_create_with(log, "events", "compress=true", &events), OK);
     append(events, 0, APPEND);
+    ThalwegPartitionInfo packed, both;
+    IS(thalweg_describe(events, &packed), OK);
+    IS(thalweg_configure(events, "compress=false"), OK);
     append(events, APPEND, END - APPEND);
+    IS(thalweg_describe(events, &both), OK);
+    assert(packed.bytes < (both.bytes - packed.bytes) * 7 / 8);
     IS(thalweg_trim(events, START), OK);
     lookups(events);
     ranges(events);

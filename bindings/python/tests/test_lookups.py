@@ -27,6 +27,17 @@ class Lookups(Case):
         self.addCleanup(log.close)
         return events, log.partition("events")
 
+    def test_a_compressed_partition_returns_the_same_records(self):
+        with thalweg.open(self.data, small=True) as log:
+            events = log.partition("events", create=True, settings={"compress": True})
+            lines = [b"line %d of a log that says the same thing again" % n for n in range(1000)]
+            events.append(*lines)
+            self.assertLess(events.describe().bytes, 25_000)
+        with thalweg.open(self.data, read_only=True) as log:
+            events = log.partition("events")
+            self.assertEqual([record.value for record in events.read()], lines)
+            self.assertEqual(events.get(777).value, lines[777])
+
     def test_get_and_last(self):
         async def main(partition):
             return await partition.get_async(7), await partition.get_async(4), await partition.last_async(2)

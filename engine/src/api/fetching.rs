@@ -12,6 +12,7 @@ use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::remote::RemoteHints;
 use crate::mailbox::slot::{Slot, block_on, is_blocking_with};
+use crate::record::cut::cut_block;
 use crate::record::{BatchView, TimeRange};
 use crate::segment::Attempts;
 
@@ -117,6 +118,10 @@ pub(crate) enum FetchKind {
     Lookup {
         until: Offset,
     },
+    /// A lookup of the one record before `until`. Its batch may lack other records.
+    Record {
+        until: Offset,
+    },
     /// A window of a backward read, which wants the records of these times before `until`.
     Window {
         until: Offset,
@@ -127,7 +132,9 @@ pub(crate) enum FetchKind {
 impl FetchKind {
     fn until(self) -> Offset {
         match self {
-            FetchKind::Lookup { until, .. } | FetchKind::Window { until, .. } => until,
+            FetchKind::Lookup { until } | FetchKind::Record { until } | FetchKind::Window { until, .. } => {
+                until
+            }
             _ => Offset(u64::MAX),
         }
     }
@@ -192,8 +199,13 @@ impl Fetching {
     }
 
     /// Builds the result from a response. Returns `None` if it has sent another request instead.
-    fn take(&mut self, found: Found) -> Option<Fetched> {
+    fn take(&mut self, mut found: Found) -> Option<Fetched> {
         let Found { log_start, end, next, .. } = found;
+        if let (FetchKind::Record { .. }, [only]) = (self.kind, &found.unchecked[..])
+            && let Some(block) = cut_block(&only.piece, &only.expected, &only.bounds)
+        {
+            (found.batches, found.unchecked) = (vec![block], Vec::new());
+        }
         let hides_gaps = self.kind != FetchKind::PastWatermark && !self.options.for_history;
         let gathered = gather(found, next, self.options.bytes_max, hides_gaps);
         let Some(Gathered { batches, mut next, has_gaps }) = gathered else {
@@ -242,7 +254,10 @@ pub(super) fn send(
         times: if let FetchKind::Window { times, .. } = kind { times.limits() } else { None },
         bytes_max,
         batches_max: u32::MAX,
-        is_lookup: matches!(kind, FetchKind::Lookup { .. } | FetchKind::Window { .. }),
+        is_lookup: matches!(
+            kind,
+            FetchKind::Lookup { .. } | FetchKind::Record { .. } | FetchKind::Window { .. }
+        ),
         level,
         past_watermark: kind == FetchKind::PastWatermark,
         is_strict: kind == FetchKind::Strict,

@@ -110,7 +110,7 @@ impl Partition {
         Lookup::new(self.clone(), async move {
             let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
             let until = offset.plus(1);
-            let kind = FetchKind::Lookup { until };
+            let kind = FetchKind::Record { until };
             let mut batches = match Fetching::new(this.id, this.link, offset, options, kind).spinning().await
             {
                 Err(FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. }) => return Ok(None),

@@ -96,6 +96,6 @@ impl Committer {
             return false;
         }
         let doorbell = &self.core.mailbox.appenders.doorbell.0;
-        state.queue_appended(doorbell, self.core.config.group.bytes_max.into(), self.core.reactor.now())
+        state.queue_appended(doorbell, self.pipeline.unpacked_bytes_max(), self.core.reactor.now())
     }
 }

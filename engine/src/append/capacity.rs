@@ -39,7 +39,15 @@ impl Pipeline {
             let end = active.position + GROUP_OVERHEAD + 2 * BLOCK as u64 + reserve;
             state.wal.file_bytes.saturating_sub(end)
         });
-        u64::from(self.config.group.bytes_max).saturating_sub(GROUP_OVERHEAD).min(file)
+        // No space is reserved for a group's growth, so it gets only what its cache chunk has left.
+        let chunk = (state.cache.spare_bytes() as u64).saturating_sub(BLOCK as u64);
+        let group = self.unpacked_bytes_max().min(chunk).max(self.config.group.bytes_max.into());
+        group.saturating_sub(GROUP_OVERHEAD).min(file)
+    }
+
+    /// The size of a full group before compression.
+    pub(super) fn unpacked_bytes_max(&self) -> u64 {
+        self.compression.unpacked_max(self.config.group.bytes_max.into())
     }
 
     /// Reserves the tail cache for a group whose first request takes `first` bytes. `waiting` is the size

@@ -12,7 +12,7 @@ use crate::mailbox::content::Content;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
 use crate::record::{
-    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, OpaqueFormat, Spread,
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, Encoder, OpaqueFormat, Spread,
     opaque_base_ms, records_base_ms, write_encoded,
 };
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
@@ -21,6 +21,8 @@ use crate::wire::NEWEST_VERSION;
 /// The most bytes in a batch that holds several appends. A read of one record reads and verifies its whole
 /// batch.
 pub(super) const MERGED_BYTES_MAX: u32 = 16 << 10;
+/// The same for a compressed unit that holds several batches, which such a read also unpacks.
+const UNIT_BYTES_MAX: u64 = MERGED_BYTES_MAX as u64;
 
 /// A part with its offsets, waiting to be laid into the group.
 pub(crate) struct Assigned {
@@ -35,17 +37,36 @@ impl Assigned {
     fn can_share(&self) -> bool {
         matches!(self.framing, Framing::Shared) && self.part.batch.can_share()
     }
+
+    fn body_bytes(&self) -> u64 {
+        self.part.bytes_max.saturating_sub(BATCH_HEADER_BYTES as u64)
+    }
 }
 
-/// How many of a partition's parts go into the next batch. An append is never split.
-fn parts_of_next_batch(parts: &[Assigned]) -> usize {
+/// The most bytes that these parts take in one batch, besides its header.
+pub(super) fn body_bytes(parts: &[Assigned]) -> u64 {
+    parts.iter().map(Assigned::body_bytes).sum()
+}
+
+/// Takes the parts of a partition's next batch. An append is never split.
+fn take_batch<'a>(parts: &mut &'a [Assigned]) -> &'a [Assigned] {
     let mut bytes = 0;
     let fits = |each: &&Assigned| {
-        // Each part's size includes a batch header, which it does not need here.
-        bytes += each.part.bytes_max.saturating_sub(BATCH_HEADER_BYTES as u64);
+        bytes += each.body_bytes();
         each.can_share() && bytes <= MERGED_BYTES_MAX.into()
     };
-    parts.iter().take_while(fits).count().max(1)
+    let batch;
+    (batch, *parts) = parts.split_at(parts.iter().take_while(fits).count().max(1));
+    batch
+}
+
+/// Moves the batches in the first `len` bytes of `out` apart, so that each has space for its padding.
+fn align(batches: &[BatchHeader], out: &mut [u8], len: usize) {
+    let (mut from, mut to) = (len, batches.iter().map(BatchHeader::stride).sum::<usize>());
+    for batch in batches[1..].iter().rev() {
+        (from, to) = (from - batch.len as usize, to - batch.stride());
+        out.copy_within(from..from + batch.len as usize, to);
+    }
 }
 
 /// Writes one part, or consecutive parts that can share, as a batch at the front of `out`. `version` is the
@@ -198,35 +219,58 @@ impl<'a> GroupBuilder<'a> {
     }
 
     /// Adds the parts of one partition, in order. Their offsets must be contiguous.
-    pub(crate) fn add_partition(&mut self, parts: &[Assigned], placed: &mut Vec<Placed>) {
-        let mut from = 0;
-        while from < parts.len() {
-            let count = parts_of_next_batch(&parts[from..]);
-            let header = write_batch(
-                &mut self.out[self.at..],
-                &parts[from..from + count],
-                self.format,
-                self.start.now_ms,
-                self.start.arrival_ms,
-                self.start.version,
-            );
-            let offsets = parts[from].at.base_offset..parts[from + count - 1].at.end_offset();
-            assert_eq!(header.base_offset..header.end_offset(), offsets, "a batch has its callers' offsets");
-            placed.push(Placed {
-                partition: header.partition,
-                base_offset: header.base_offset,
-                span: header.offset_span,
-                epoch: header.leader_epoch,
-                position: WalPosition(self.start.position.0 + self.at as u64),
-                len: header.len,
-                unpacked_len: header.unpacked_len(),
-                max_timestamp_ms: header.max_timestamp_ms,
-                spread: header.spread,
-                arrival_ms: header.arrival_ms(),
-            });
-            self.finish_batch(header.len as usize, header.crc);
-            from += count;
+    pub(crate) fn add_partition(&mut self, mut parts: &[Assigned], placed: &mut Vec<Placed>) {
+        while !parts.is_empty() {
+            let header = self.write(self.at, take_batch(&mut parts));
+            self.place(&header, placed);
         }
+    }
+
+    /// As [`add_partition`](Self::add_partition), as compressed units. A unit is shorter than its batches,
+    /// so those are written in its place first, and stay there if they do not shrink.
+    pub(super) fn add_packed(
+        &mut self,
+        mut parts: &[Assigned],
+        encoder: &mut Encoder,
+        placed: &mut Vec<Placed>,
+    ) {
+        let mut headers = Vec::new();
+        let mut batches =
+            std::iter::from_fn(|| (!parts.is_empty()).then(|| take_batch(&mut parts))).peekable();
+        while batches.peek().is_some() {
+            let mut len = 0;
+            headers.clear();
+            while let Some(batch) =
+                batches.next_if(|it| len == 0 || len as u64 + body_bytes(it) <= UNIT_BYTES_MAX)
+            {
+                let header = self.write(self.at + len, batch);
+                len += header.len as usize;
+                headers.push(header);
+            }
+            let out = &mut self.out[self.at..];
+            if let Some(unit) = encoder.pack(&headers, &mut out[..len], false) {
+                out[..unit.len as usize].copy_from_slice(encoder.unit(&unit));
+                self.place(&unit, placed);
+            } else {
+                align(&headers, out, len);
+                headers.iter().for_each(|header| self.place(header, placed));
+            }
+        }
+    }
+
+    /// Writes one batch at byte `at`.
+    fn write(&mut self, at: usize, parts: &[Assigned]) -> BatchHeader {
+        let GroupStart { now_ms, arrival_ms, version, .. } = self.start;
+        let header = write_batch(&mut self.out[at..], parts, self.format, now_ms, arrival_ms, version);
+        let offsets = parts[0].at.base_offset..parts[parts.len() - 1].at.end_offset();
+        assert_eq!(header.base_offset..header.end_offset(), offsets, "a batch has its callers' offsets");
+        header
+    }
+
+    /// Adds the batch or unit that was written at the end of the group.
+    fn place(&mut self, header: &BatchHeader, placed: &mut Vec<Placed>) {
+        placed.push(Placed::of(header, WalPosition(self.start.position.0 + self.at as u64)));
+        self.finish_batch(header.len as usize, header.crc);
     }
 
     fn finish_batch(&mut self, len: usize, crc: u32) {

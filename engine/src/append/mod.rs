@@ -31,6 +31,7 @@ mod caller;
 mod capacity;
 pub(crate) mod committer;
 mod complete;
+mod compress;
 mod conflict;
 mod control;
 mod derive;

@@ -3,6 +3,7 @@
 use thalweg_io::{BLOCK, Backend, Buffer, ChunkView, FileId, Nanos, Op};
 
 use crate::append::committer::{Committer, Proof};
+use crate::append::compress::Compression;
 use crate::append::derive::show_to_derived;
 use crate::append::feed::send_to_feeds;
 use crate::append::formed::{Formed, InFlight, Writer};
@@ -16,6 +17,7 @@ use crate::maintain::prepare::should_roll_early;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::{serve_deferred, serve_from_memory};
 use crate::state::State;
+use crate::state::partitions::Partitions;
 use crate::wal::file_header::FILE_HEADER_BYTES;
 use crate::wal::ring::stride;
 
@@ -56,7 +58,13 @@ impl Submission {
 }
 
 /// Adds the controls, then the batches of each partition.
-fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &mut [Assigned], formed: &mut Formed) {
+fn add_batches(
+    builder: &mut GroupBuilder<'_>,
+    assigned: &mut [Assigned],
+    compression: &mut Compression,
+    partitions: &Partitions,
+    formed: &mut Formed,
+) {
     // Sort only if there are several partitions. Each partition's parts keep their arrival order.
     if assigned.windows(2).any(|pair| pair[0].part.partition != pair[1].part.partition) {
         assigned.sort_unstable_by_key(|each| (each.part.partition, each.arrival));
@@ -65,8 +73,12 @@ fn add_batches(builder: &mut GroupBuilder<'_>, assigned: &mut [Assigned], formed
     let replica_controls = formed.replica_controls.iter().filter(|control| is_written(control));
     replica_controls.for_each(|control| builder.add_encoded(&control.encode()));
     for parts in assigned.chunk_by(|a, b| a.part.partition == b.part.partition) {
-        builder.add_partition(parts, &mut formed.placed);
+        match compression.encoder(partitions, parts) {
+            Some(encoder) => builder.add_packed(parts, encoder, &mut formed.placed),
+            None => builder.add_partition(parts, &mut formed.placed),
+        }
     }
+    compression.end_group(&formed.placed);
 }
 
 impl Pipeline {
@@ -114,7 +126,7 @@ impl Pipeline {
             revision: stamp.revision,
         };
         let mut builder = GroupBuilder::new(&mut out[lead..], start, self.config.opaque.as_ref());
-        add_batches(&mut builder, &mut self.assigned, formed);
+        add_batches(&mut builder, &mut self.assigned, &mut self.compression, &state.partitions, formed);
         let (padded, crc) = builder.finish(BLOCK);
         formed.bytes = (lead + padded) as u64;
         (formed.number, wal.previous) = (wal.next_group, crc);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use crate::append::compress::Compression;
 use crate::append::conflict::Conflict;
 use crate::append::formed::Formed;
 use crate::append::gather::Gathering;
@@ -29,6 +30,7 @@ pub(super) struct Pipeline {
     pub formed_pool: Vec<Formed>,
     pub gathering: Gathering,
     pub spacing: Spacing,
+    pub compression: Compression,
     pub progress: Option<Progress>,
 }
 
@@ -37,6 +39,7 @@ impl Pipeline {
         Pipeline {
             gathering: Gathering::new(config.threads.poll_us),
             spacing: Spacing::default(),
+            compression: Compression::default(),
             progress: None,
             config,
             mailbox,

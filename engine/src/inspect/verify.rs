@@ -9,13 +9,14 @@ use serde::Serialize;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
 use crate::files::names::{file_number, file_path};
+use crate::files::reread;
 use crate::ids::{FileNumber, ShardId};
 use crate::inspect::catalog::plan_catalog;
 use crate::inspect::remains::Remains;
 use crate::inspect::segments::examine;
 use crate::inspect::{Access, InspectError, Progress, open, read_superblock, read_wal};
 use crate::manifest::{Change, Loaded, Manifest, ManifestError, SegmentMeta, load_stored, manifest_name};
-use crate::record::BatchKind;
+use crate::record::{BatchKind, unpack};
 use crate::recovery::open::{AtomicsOfShard, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace, atomics, dropped_from, wal_identity};
 use crate::recovery::replay::{FoundSegment, check_files};
@@ -23,6 +24,7 @@ use crate::segment::{Origin, Run, read_trailer};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
+use crate::wal::group::{Placed, check_batches};
 use crate::wal::life::strays;
 use crate::wal::scan::Scan;
 
@@ -50,8 +52,12 @@ pub struct VerifyReport {
     pub segments: u64,
     /// Intact groups in the WAL.
     pub groups: u64,
-    /// Intact batches in segments and in the WAL.
+    /// Intact batches in segments and in the WAL. A compressed unit counts once.
     pub batches: u64,
+    /// The stored bytes of the batches in intact segments and in an intact WAL.
+    pub batch_bytes: u64,
+    /// The bytes of the same batches before compression.
+    pub unpacked_bytes: u64,
     /// The number of partitions. If a manifest is corrupt, only those with records in segments count.
     pub partitions: u64,
     /// Incomplete writes and leftover files that opening would discard. They were never acknowledged.
@@ -164,6 +170,11 @@ impl Verifier<'_> {
         (self.progress)(&Progress { path, bytes_done, bytes_total });
     }
 
+    fn count_bytes(&mut self, bytes: u64, unpacked_bytes: u64) {
+        self.report.batch_bytes = self.report.batch_bytes.saturating_add(bytes);
+        self.report.unpacked_bytes = self.report.unpacked_bytes.saturating_add(unpacked_bytes);
+    }
+
     async fn shard(&mut self, superblock: &Superblock, place: ShardPlace) {
         let before = self.report.damage.len();
         let loaded =
@@ -265,7 +276,9 @@ impl Verifier<'_> {
         for flaw in examined.flaws {
             self.damaged(path.clone(), flaw.position, flaw.reason);
         }
-        examined.footer.filter(|_| whole).map(|footer| footer.runs)
+        let runs = examined.footer.filter(|_| whole)?.runs;
+        runs.iter().for_each(|run| self.count_bytes(run.bytes, run.unpacked_bytes()));
+        Some(runs)
     }
 
     /// Reads the whole WAL, continuing past corruption. Also returns its partition table changes.
@@ -308,13 +321,38 @@ impl Verifier<'_> {
             self.damaged_wal(place, &remains, refused.map(|reason| (path, position, reason)));
         } else {
             self.report.groups += scan.groups.len() as u64;
-            let batches = scan.groups.iter().map(|group| group.placed.len() as u64);
-            self.report.batches += batches.sum::<u64>();
+            for batch in scan.groups.iter().flat_map(|group| &group.placed) {
+                self.report.batches += 1;
+                self.count_bytes(batch.len.into(), batch.unpacked_len.into());
+            }
+            self.wal_units(place, &scan).await;
         }
         for file in &scan.files {
             let _ = self.reactor.run(Op::Close { file: file.id }).await;
         }
         Some((scan, controls))
+    }
+
+    /// Unpacks the units of an intact WAL. A repair goes by their checksums, which are valid.
+    async fn wal_units(&mut self, place: &ShardPlace, scan: &Scan) {
+        for group in scan.groups.iter().filter(|group| group.placed.iter().any(Placed::is_unit)) {
+            let (file, start) = (&scan.files[group.file], group.header.position);
+            let path = file_path(&place.dir, file.number);
+            let bytes = match reread::read(self.reactor, file.id, start, group.header.len as usize).await {
+                Ok(bytes) => bytes,
+                Err(error) => return self.unreadable(path, error),
+            };
+            let checked = check_batches(&group.header, &bytes, |at, header| {
+                if header.is_unit()
+                    && let Err(error) = unpack(header, &bytes[at..at + header.len as usize])
+                {
+                    self.hopeless(path.clone(), start + at as u64, error.to_string());
+                }
+            });
+            if let Err(error) = checked {
+                self.damaged(path, start, error);
+            }
+        }
     }
 
     /// Reports the atomic appends that opening would drop because another shard lacks its part.

@@ -96,7 +96,7 @@ mod tests {
     #[track_caller]
     fn check(places: &[(u64, u64, u32)], extent_max: u64, total_max: u64, want: &[usize]) {
         let place = |&(file, position, len): &(u64, u64, u32)| {
-            let expected = Expected { base: Offset(0), end: Offset(1), batches: 1 };
+            let expected = Expected { base: Offset(0), end: Offset(1), batches: 1, may_end_later: false };
             Place { file: FileNumber(file), position, len, unpacked_len: len, expected, next: Offset(1) }
         };
         let find = |place: &Place| (place.file.0 == SHARED).then(|| View::copy_of(&[]));

@@ -60,10 +60,11 @@ fn lend_units<'a>(
 ) -> Option<Found> {
     let mut pieces = cached.map(|(entry, bytes)| {
         let piece = Piece { bytes, position: entry.position.0 };
-        Unchecked { piece, expected: entry.expected(), bounds: *bounds }
+        // A truncation or the high watermark may lie inside a unit.
+        let bounds = Bounds { end: bounds.end.min(entry.end_offset()), ..*bounds };
+        Unchecked { piece, expected: entry.expected(), bounds }
     });
-    // The high watermark may lie inside a unit.
-    let after = |last: &Unchecked| last.expected.end.min(bounds.end).max(bounds.from);
+    let after = |last: &Unchecked| last.bounds.end.max(bounds.from);
     if request.check {
         let first = pieces.next()?;
         return Some(Found { batches: first.cut().ok()?, next: after(&first), ..Found::default() });

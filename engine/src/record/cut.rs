@@ -5,6 +5,7 @@ use thalweg_io::View;
 
 use crate::ids::{Offset, PartitionId};
 use crate::planted::{Planted, planted};
+use crate::record::blocks::unpack_block;
 use crate::record::{BatchHeader, BatchView, check_batch, unpack};
 
 /// Stored bytes that hold consecutive batches.
@@ -39,6 +40,8 @@ pub(crate) struct Expected {
     pub end: Offset,
     /// The number of stored batches, in which a unit counts once.
     pub batches: usize,
+    /// Whether it is a unit in the WAL, which a truncation may have cut at `end`.
+    pub may_end_later: bool,
 }
 
 /// A stored batch, and its position in a piece.
@@ -73,6 +76,7 @@ pub(crate) fn check_piece(
         at += header.stride();
     }
     let first = found.first().map(|(_, header)| header.base_offset);
+    let next = if expected.may_end_later { next.min(expected.end) } else { next };
     if (first, next, found.len()) != (Some(expected.base), expected.end, expected.batches)
         && !planted(Planted::PlaceUnchecked)
         && !planted(Planted::IndexUnchecked)
@@ -93,11 +97,25 @@ pub(crate) fn cut_expected(
     bounds: &Bounds,
     out: &mut Vec<BatchView>,
 ) -> Result<(), Flaw> {
-    if let Some(stored) = find_point(piece, expected, bounds) {
+    let is_intact = |(at, _): &Stored| check_batch(&piece.bytes[*at..]).is_ok();
+    if expected.batches > 1
+        && let Some(stored) = find_point(piece, expected, bounds).filter(is_intact)
+    {
         return piece.cut(stored, bounds, out);
     }
     let found = check_piece(piece, expected, bounds.partition)?;
     found.into_iter().filter(|(_, it)| wanted(it, bounds)).try_for_each(|it| piece.cut(it, bounds, out))
+}
+
+/// A part of the batch that has the only offset in `bounds`, if a unit allows unpacking just that part.
+/// Otherwise, or if the unit is corrupt, use [`cut_expected`].
+pub(crate) fn cut_block(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<BatchView> {
+    let (at, header) = find_point(piece, expected, bounds).filter(|(_, header)| header.is_unit())?;
+    let stored = &piece.bytes[at..at + header.len as usize];
+    if !matches!(piece.bytes, View::Cache(_)) {
+        check_batch(stored).ok()?;
+    }
+    unpack_block(&header, stored, bounds.from)
 }
 
 impl Piece {
@@ -118,10 +136,10 @@ impl Piece {
     }
 }
 
-/// The intact batch that holds the only offset in `bounds`, without verifying its neighbours. If there is
+/// The batch that holds the only offset in `bounds`, going by headers that are not verified. If there is
 /// none, only the whole piece can tell compaction from corruption.
 fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<Stored> {
-    if expected.batches == 1 || bounds.end != bounds.from.plus(1) {
+    if bounds.end != bounds.from.plus(1) {
         return None;
     }
     let mut at = 0;
@@ -130,7 +148,6 @@ fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<Sto
         at += header.stride();
         header = BatchHeader::read(piece.bytes.get(at..)?).ok()?;
     }
-    check_batch(&piece.bytes[at..]).ok()?;
     let is_found = header.partition == bounds.partition && header.base_offset <= bounds.from;
     is_found.then_some((at, header))
 }

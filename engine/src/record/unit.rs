@@ -12,13 +12,14 @@ use zstd::zstd_safe::DCtx;
 
 use crate::ids::Offset;
 use crate::record::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, Codec, Packing, UNPACKED_BYTES_MAX};
-use crate::record::{BatchView, Oldest, Spread};
+use crate::record::{BatchView, Oldest, Spread, blocks};
 use crate::wire::{Fields, Malformed, check_crc};
 
 /// The bytes of a unit before its compressed ones: the header, and the digest of its batches' checksums.
 pub(super) const PREFIX_BYTES: usize = BATCH_HEADER_BYTES + 4;
 
 /// What a unit's header and digest say about its batches. The packer writes it, and unpacking checks it.
+#[derive(Clone, Copy)]
 pub(super) struct Summary {
     first: BatchHeader,
     /// The sum of their lengths.
@@ -186,7 +187,7 @@ fn decompress(codec: Codec, input: &[u8], out: &mut [u8]) -> Option<usize> {
         static ZSTD: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
     }
     match codec {
-        Codec::Lz4 => lz4_flex::block::decompress_into(input, out).ok(),
+        Codec::Lz4 => blocks::decompress(input, out),
         Codec::Zstd => {
             let mut run = |context: &mut DCtx<'_>| context.decompress(out, input).ok();
             // The context is gone if the destructor of another thread-local value reads the log.

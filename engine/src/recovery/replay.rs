@@ -345,10 +345,9 @@ pub(super) fn replay_group(
                 placed.partition
             )));
         };
-        if truncations.remove(group.header.number, placed) {
-            file.has_truncated = true;
-            continue;
-        }
+        let remainder = truncations.remainder(group.header.number, placed);
+        file.has_truncated |= remainder.is_none_or(|it| it.span < placed.span);
+        let Some(placed) = &remainder else { continue };
         if let Some(replica) = &mut partition.replica {
             replica.epochs.record(placed.epoch, placed.base_offset);
         }

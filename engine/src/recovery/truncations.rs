@@ -33,11 +33,14 @@ impl Truncations {
         self.0.get(&partition).and_then(|all| all.first()).is_some_and(|(_, lowest)| *lowest < end)
     }
 
-    /// Whether a later group removes this batch of `group`.
-    pub(super) fn remove(&self, group: GroupNumber, placed: &Placed) -> bool {
-        let Some(all) = self.0.get(&placed.partition) else { return false };
+    /// What later groups leave of this batch of `group`. They may remove only the end of a unit.
+    pub(super) fn remainder(&self, group: GroupNumber, placed: &Placed) -> Option<Placed> {
+        let all = self.0.get(&placed.partition).map_or(&[][..], Vec::as_slice);
         let lowest_later = all.get(all.partition_point(|(number, _)| *number <= group));
-        lowest_later.is_some_and(|(_, end)| *end < placed.base_offset.plus(placed.span.into()))
-            && !planted(Planted::TruncatedBatchesReplayed)
+        let left = lowest_later.map_or(u64::MAX, |(_, end)| end.0.saturating_sub(placed.base_offset.0));
+        if left >= placed.span.into() || planted(Planted::TruncatedBatchesReplayed) {
+            return Some(*placed);
+        }
+        (left > 0 && placed.is_unit()).then_some(Placed { span: left as u32, ..*placed })
     }
 }

@@ -88,7 +88,12 @@ impl IndexEntry {
     }
 
     pub(crate) fn expected(&self) -> Expected {
-        Expected { base: self.base_offset, end: self.end_offset, batches: self.batches.into() }
+        Expected {
+            base: self.base_offset,
+            end: self.end_offset,
+            batches: self.batches.into(),
+            may_end_later: false,
+        }
     }
 
     pub(super) fn push(&self, out: &mut Vec<u8>) {

@@ -156,7 +156,9 @@ impl TailCache {
     }
 
     fn bytes_in_buffers(&self) -> usize {
-        self.kept.iter().filter(|kept| !self.is_in_chunk(&kept.bytes)).map(|kept| kept.bytes.len()).sum()
+        // A compressed group has used all of its buffer, and published only a part.
+        let buffers = self.kept.iter().filter(|kept| !self.is_in_chunk(&kept.bytes));
+        buffers.map(|kept| kept.bytes.chunk().region().chunk_bytes()).sum()
     }
 
     fn is_in_chunk(&self, view: &ChunkView) -> bool {
@@ -207,6 +209,10 @@ impl TailCache {
             Some(current) => current.writer.spare(),
             None => &mut [],
         }
+    }
+
+    pub(crate) fn spare_bytes(&self) -> usize {
+        self.current.as_ref().map_or(0, |current| current.writer.remaining())
     }
 
     /// Publishes the next `len` bytes; returns a view of them for the write.

@@ -4,7 +4,7 @@ use crate::ids::{FileNumber, LeaderEpoch, Offset, PartitionId};
 use crate::mailbox::write::ReplicaInfo;
 use crate::manifest::{EpochTable, ReplicaChange};
 use crate::planted::{Planted, planted};
-use crate::state::partitions::Partition;
+use crate::state::partitions::{Partition, TailEntry};
 use crate::state::{Rewrite, State};
 
 /// The segment of a run that a truncation shortened or removed, and the run's new end.
@@ -93,8 +93,9 @@ impl State {
         self.has_replicas = true;
     }
 
-    /// Removes a replica's batches that end after `end`. The manifest is not changed, and no segment becomes
-    /// dead as a result, until [`finish_truncation`](Self::finish_truncation).
+    /// Removes a replica's batches that end after `end`, which may lie inside a unit. The manifest is not
+    /// changed, and no segment becomes dead as a result, until
+    /// [`finish_truncation`](Self::finish_truncation).
     pub(crate) fn start_truncation(&mut self, id: PartitionId, end: Offset) {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
@@ -104,11 +105,15 @@ impl State {
         if !planted(Planted::EpochsNotTruncated) {
             replica.epochs.truncate(end);
         }
-        let kept = partition.tail.partition_point(|entry| entry.end_offset() <= end);
+        let mut kept = partition.tail.partition_point(|entry| entry.end_offset() <= end);
         if let Some(first) = partition.tail.get(kept) {
             let (sequence, _) = first.position.split(self.wal.stride());
             let files = self.wal.full.iter_mut().chain(&mut self.wal.active);
             files.filter(|file| file.sequence >= sequence).for_each(|file| file.has_truncated = true);
+        }
+        let is_cut = |it: &&mut TailEntry| it.is_unit() && it.base_offset.max(partition.log_start) < end;
+        if let Some(unit) = partition.tail.get_mut(kept).filter(is_cut) {
+            (unit.span, kept) = ((end.0 - unit.base_offset.0) as u32, kept + 1);
         }
         partition.tail.truncate(kept);
         // During recovery the log start may come from a manifest that is newer than the truncation.

@@ -35,6 +35,27 @@ pub(crate) struct Placed {
     pub arrival_ms: Option<i64>,
 }
 
+impl Placed {
+    pub(crate) fn of(header: &BatchHeader, position: WalPosition) -> Placed {
+        Placed {
+            partition: header.partition,
+            base_offset: header.base_offset,
+            span: header.offset_span,
+            epoch: header.leader_epoch,
+            position,
+            len: header.len,
+            unpacked_len: header.unpacked_len(),
+            max_timestamp_ms: header.max_timestamp_ms,
+            spread: header.spread,
+            arrival_ms: header.arrival_ms(),
+        }
+    }
+
+    pub(crate) fn is_unit(&self) -> bool {
+        self.unpacked_len != self.len
+    }
+}
+
 /// A group's header.
 ///
 /// | bytes  | field           | meaning (little-endian)                                          |

@@ -439,18 +439,7 @@ pub(crate) fn read_group(
             }
             return;
         }
-        placed.push(Placed {
-            partition: batch.partition,
-            base_offset: batch.base_offset,
-            span: batch.offset_span,
-            epoch: batch.leader_epoch,
-            position: WalPosition(start.0 + position as u64),
-            len: batch.len,
-            unpacked_len: batch.unpacked_len(),
-            max_timestamp_ms: batch.max_timestamp_ms,
-            spread: batch.spread,
-            arrival_ms: batch.arrival_ms(),
-        });
+        placed.push(Placed::of(batch, WalPosition(start.0 + position as u64)));
     });
     if let Some(error) = checked.err().or(flaw).filter(|_| !planted(Planted::TornGroupKept)) {
         return Err(TailState::Broken(error.to_string()));

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use site::{AnyReader, Kind, Site, TIMEOUT};
-use thalweg::{BatchView, Bytes, Offset, ReadFrom, Record};
+use thalweg::internal::record::stored_codec;
+use thalweg::{BatchView, Bytes, Offset, PartitionConfig, ReadFrom, Record};
 
 const EARLIEST: ReadFrom = ReadFrom::Earliest;
 const LATEST: ReadFrom = ReadFrom::Latest;
@@ -110,6 +111,7 @@ fn try_next_returns_all_that_is_there_and_does_not_wait(kind: Kind) {
 fn ends_at_its_goal_beside_a_busy_writer(kind: Kind) {
     for compact in [false, true] {
         let site = Site::new(kind, compact);
+        site.p.configure(PartitionConfig::default().with_compress(compact)).wait().unwrap();
         site.append((0..40).map(set));
         let (mut reader, mut read) = (site.open(EARLIEST).until(LATEST), Vec::new());
         while let Some(batch) = reader.next_timeout(TIMEOUT).unwrap() {
@@ -228,6 +230,30 @@ fn learns_that_its_partition_was_deleted(kind: Kind) {
     assert!(message.contains("does not exist") || message.contains("no partition"), "{message}");
 }
 
+fn gets_the_batches_of_compressed_units(kind: Kind) {
+    let site = Site::new(kind, false);
+    site.p.configure(PartitionConfig::default().with_compress(true)).wait().unwrap();
+    site.append(ticks(0..1));
+    let mut follower = site.open(EARLIEST);
+    assert_eq!(take(&mut *follower, 1), Ok(vec![0]));
+    // A unit of several blocks, a plain batch, and a unit of one block.
+    let appends = [1..5000, 5000..5001, 5001..6000];
+    for offsets in appends.clone() {
+        site.p.append_blocking(Vec::from_iter(ticks(offsets))).unwrap();
+    }
+    site.publish();
+    for want in appends {
+        let batch = follower.next_timeout(TIMEOUT).unwrap().unwrap();
+        assert!(stored_codec(&batch).is_some() || want.start == 5000);
+        assert!(batch.records().map(|it| it.unwrap().to_owned()).eq(ticks(want)));
+    }
+    site.trim(10);
+    for (from, first) in [(EARLIEST, 10), (at(4000), 4000), (ReadFrom::Timestamp(6500), 5500)] {
+        let rest = Vec::from_iter(first..6000);
+        assert_eq!(take(&mut *site.open(from), rest.len()), Ok(rest), "{from:?}");
+    }
+}
+
 macro_rules! for_every_reader {
     ($($test:ident),* $(,)?) => {$(
         mod $test {
@@ -256,4 +282,5 @@ for_every_reader!(
     never_keeps_a_key_whose_tombstone_was_erased,
     replays_a_compacted_partition_without_an_error,
     learns_that_its_partition_was_deleted,
+    gets_the_batches_of_compressed_units,
 );

@@ -32,6 +32,9 @@ fn passes(seed: u64, kinds: &[Kind], test: &dyn Fn(&mut World<'_>)) -> bool {
     let mut swarm = Swarm::draw(seed).shorter(STEPS);
     swarm.on.retain(|kind| OPTIONAL.contains(kind));
     swarm.on.extend(ALWAYS.iter().chain(kinds));
+    if seed % 4 == 1 {
+        swarm.on.extend([Kind::Compression, Kind::Large]);
+    }
     let mut events = Events::default();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(&swarm, &mut events);

@@ -74,6 +74,11 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     println!("{} of {} are durable so far", ticks.durable_end(), ticks.end());
     ticks.close()?; // all are durable
 
+    let logins = engine.open_or_create("logins", PartitionConfig::default().with_compress(true))?;
+    logins.append_blocking(vec![Record::new("user 7 has signed in"); 1000])?;
+    let info = logins.info().wait()?;
+    println!("{} B take {} B on disk", info.unpacked_bytes, info.bytes);
+
     let view = thalweg::LogView::open(dir)?; // in any process
     for info in view.partitions()? {
         let last = view.partition(&info.name)?.last(1).wait()?;

@@ -248,7 +248,7 @@ impl<'a> Appending<'a> {
         for id in 0..PARTITIONS {
             let handle = match log.partition(&name(id)) {
                 Ok(found) => found,
-                Err(_) => log.create(&name(id), PartitionConfig::default())?,
+                Err(_) => log.create(&name(id), PartitionConfig::default().with_compress(id % 3 == 1))?,
             };
             let info = handle.describe().wait().ok_or("a partition is not there")?;
             let (start, next) = (info.log_start.0, info.log_end.0);

@@ -52,7 +52,7 @@ pub(crate) fn large(life: &mut Life<'_>, batches: u64) -> Result<(), Stopped> {
     life.pump()
 }
 
-/// Partitions that retention and compaction take from.
+/// Partitions that retention and compaction take from. The larger appends of one are compressed.
 pub(crate) fn keeping(life: &mut Life<'_>, rounds: u64) -> Result<(), Stopped> {
     let with = |bytes_max, age_max_ms| PartitionConfig {
         retention: Retention { bytes_max, age_max_ms },
@@ -60,11 +60,14 @@ pub(crate) fn keeping(life: &mut Life<'_>, rounds: u64) -> Result<(), Stopped> {
     };
     life.create_with("kept", with(Some(20 << 10), None));
     life.create_with("aged", with(None, Some(10)));
-    life.create_with("keyed", PartitionConfig { compact: true, ..PartitionConfig::default() });
+    life.create_with(
+        "keyed",
+        PartitionConfig { compact: true, compress: true, ..PartitionConfig::default() },
+    );
     life.pump()?;
     for round in 0..rounds {
         life.append("kept", 4, 1500);
-        life.append("keyed", 6, 600);
+        life.append("keyed", 6, 600 + round as usize % 2 * 200);
         life.append("aged", 2, 900);
         if round % 2 == 1 {
             life.pump()?;

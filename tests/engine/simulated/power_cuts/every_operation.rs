@@ -1,6 +1,6 @@
 //! A power cut at every operation of a run, and again while recovering.
 
-use thalweg::{Config, OwnedShard, PartitionConfig};
+use thalweg::{Config, OwnedShard, PartitionConfig, PartitionInfo};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::simulated;
 
@@ -306,6 +306,48 @@ fn a_cut_leaves_a_prefix_of_an_appenders_records_with_all_that_were_durable() {
             with_appenders(&disk, &mut model);
             disk.crash();
             recovered(&disk, &mut model, &format!("survival {index}, cut after {cut} of {ops}"));
+        }
+    }
+}
+
+/// Two lives in which a compressed partition shares its groups and files with a plain one. Returns its size.
+fn with_units(disk: &SimDisk, model: &mut Model) -> Option<PartitionInfo> {
+    let (mut next_id, mut info) = (1, None);
+    for _ in 0..2 {
+        let mut shard = Life::open(disk, &sealed_together_config(), model, &mut next_id).ok()?;
+        shard.create("a", PartitionConfig::default().with_compress(true));
+        shard.create("b", PartitionConfig::default());
+        shard.pump().then_some(())?;
+        for round in 0..14 {
+            shard.append("a", 1 + round % 3 * 10, 300);
+            shard.append("b", 1, 1000);
+            shard.append("a", 2, 3000);
+            shard.pump().then_some(())?;
+        }
+        shard.trim("a", shard.acked_end("a") / 2);
+        (shard.pump() && shard.settle(3000)).then_some(())?;
+        let describe = shard.find("a")?.describe();
+        info = shard.shard.block_on(describe);
+        shard.forget();
+    }
+    info
+}
+
+#[test]
+fn a_cut_among_compressed_units_loses_nothing_acknowledged() {
+    for (index, options) in SURVIVALS.iter().enumerate() {
+        let disk = SimDisk::with_options(1, options());
+        let info = with_units(&disk, &mut Model::new()).expect("the power stays on");
+        assert!(info.segments > 0 && info.unpacked_bytes > 2 * info.bytes, "{info:?}");
+        let ops = disk.op_count();
+        for cut in sample(ops, index) {
+            let disk = SimDisk::with_options(1, options());
+            let mut model = Model::new();
+            disk.crash_after(cut);
+            with_units(&disk, &mut model);
+            disk.crash();
+            let what = format!("survival {index}, cut after {cut} of {ops}");
+            recovered_with(&sealed_together_config(), &disk, &mut model, &what);
         }
     }
 }

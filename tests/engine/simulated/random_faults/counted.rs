@@ -1,5 +1,8 @@
 //! What worlds did, for the scoreboard.
 
+use thalweg::BatchView;
+use thalweg::internal::record::{Codec, stored_codec};
+
 macro_rules! counted {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// What a world did.
@@ -51,6 +54,14 @@ counted! {
     refused,
     /// Records that readers read, beside those read after restarts.
     read,
+    /// Batches that readers got from the units of a commit.
+    unpacked,
     /// The most operations that an opening took.
     open_ops_max,
+}
+
+impl Counted {
+    pub(crate) fn count_unpacked(&mut self, batch: &BatchView) {
+        self.unpacked += u64::from(stored_codec(batch) == Some(Codec::Lz4));
+    }
 }

@@ -11,6 +11,7 @@
 //! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 10 |
 //! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 10 |
 //! | `THALWEG_SIM_APPENDERS` | the same for worlds with appenders (`appenders.rs`) | 15 |
+//! | `THALWEG_SIM_COMPRESSED` | the same for worlds of all these kinds with compressed partitions | 24 |
 //! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 5 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
@@ -44,6 +45,8 @@ pub(crate) mod swarm;
 pub(crate) mod waiting;
 pub(crate) mod world;
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use swarm::{Kind, Swarm};
 
 #[test]
@@ -73,6 +76,33 @@ fn backups_keep_their_promises_in_every_world() {
 #[test]
 fn appenders_keep_their_promises_in_every_world() {
     worlds_of(Kind::Appenders, "appenders", "THALWEG_SIM_APPENDERS", 15);
+}
+
+#[test]
+fn compression_keeps_every_promise_in_every_world() {
+    let asked = shrink::asked_for();
+    let seeds =
+        asked.as_ref().map_or_else(|| run::seeds("THALWEG_SIM_COMPRESSED", 24), |it| it.seed..it.seed + 1);
+    let kinds = [
+        Kind::Large,
+        Kind::Replicas,
+        Kind::Appenders,
+        Kind::Large,
+        Kind::Replicas,
+        Kind::Backups,
+        Kind::Bursts,
+    ];
+    let unpacked = kinds.map(|_| AtomicU64::new(0));
+    run::worlds("compression", &seeds, |seed| {
+        let nth = seed as usize % kinds.len();
+        let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
+        let counted = shrink::live(&swarm.with(kinds[nth]).with(Kind::Compression))?.counted;
+        unpacked[nth].fetch_add(counted.unpacked, Relaxed);
+        Ok(counted)
+    });
+    for (kind, count) in kinds.iter().zip(unpacked).filter(|_| seeds.end - seeds.start >= 24) {
+        assert!(count.into_inner() > 0 || *kind == Kind::Backups, "no reader has met a unit with {kind:?}");
+    }
 }
 
 fn worlds_of(kind: Kind, name: &str, variable: &str, count: u64) {

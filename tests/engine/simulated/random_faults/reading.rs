@@ -115,7 +115,10 @@ impl World<'_> {
             match self.drive(reader.next_batch()) {
                 None => return,
                 Some(None) => break,
-                Some(Some(Ok(batch))) => all.extend(rows(&batch)),
+                Some(Some(Ok(batch))) => {
+                    self.counted.count_unpacked(&batch);
+                    all.extend(rows(&batch));
+                }
                 Some(Some(Err(FetchError::Ended(_)))) => return,
                 Some(Some(Err(error))) => {
                     assert!(self.reads_may_fail(), "I14: {name}: {error}");
@@ -202,6 +205,7 @@ impl World<'_> {
     }
 
     fn watched(&mut self, watcher: &mut Watcher, batch: BatchView) {
+        self.counted.count_unpacked(&batch);
         let name = &watcher.name;
         let skipped = watcher.reader.skipped() > watcher.skipped;
         watcher.skipped = watcher.reader.skipped();

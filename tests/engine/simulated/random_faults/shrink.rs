@@ -103,6 +103,7 @@ impl Failure {
             Some(Kind::Replicas) => "-- replicas_keep",
             Some(Kind::Backups) => "--features planted -- backups_keep",
             Some(Kind::Appenders) => "-- appenders_keep",
+            Some(Kind::Compression) => "--features planted -- compression_keeps",
             _ => "-- every_promise",
         };
         let command = format!("cargo test -p thalweg-tests {test} --nocapture");

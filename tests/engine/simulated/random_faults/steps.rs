@@ -22,6 +22,9 @@ impl World<'_> {
         if self.swarm.has(Kind::Appenders) && self.random.chance(0.5) {
             self.use_appender();
         }
+        if self.swarm.has(Kind::Compression) && self.random.chance(0.03) {
+            self.toggle_compression();
+        }
         match self.random.below(100) {
             0..3 if self.swarm.has(Kind::Bursts) => {
                 self.burst();
@@ -79,7 +82,10 @@ impl World<'_> {
     pub(crate) fn records(&mut self, most: u64) -> Vec<Record> {
         if self.swarm.has_oversized() && self.random.chance(0.05) {
             let len = self.random.below(300 << 10) as usize;
-            return vec![self.record(len)];
+            // A unit of many records has several blocks.
+            let count =
+                if self.swarm.has(Kind::Compression) { 1 + self.random.below(50) as usize } else { 1 };
+            return (0..count).map(|_| self.record(len / count)).collect();
         }
         let count = 1 + self.random.below(most);
         let bytes = if self.swarm.has(Kind::Large) { 6000 / count } else { 900 };
@@ -92,6 +98,7 @@ impl World<'_> {
         self.values += 1;
         let mut value = vec![self.values as u8; len.max(8)];
         value[..8].copy_from_slice(&self.values.to_le_bytes());
+        self.swarm.add_noise(&mut value);
         value.into()
     }
 
@@ -203,6 +210,13 @@ impl World<'_> {
         }
     }
 
+    fn toggle_compression(&mut self) {
+        let Some(name) = self.pick_partition() else { return };
+        let truth = &self.oracle.there[&name];
+        let config = *truth.asked.last().unwrap_or(&truth.config);
+        self.configure(name, PartitionConfig { compress: !config.compress, ..config });
+    }
+
     pub(crate) fn configure(&mut self, name: String, config: PartitionConfig) {
         self.events.note(format!("configure {name}: {config:?}"));
         self.oracle.there.get_mut(&name).expect("it is there").ask(config);
@@ -231,6 +245,7 @@ impl World<'_> {
         config.segment_age_max_ms = (self.names % 5 == 1).then_some(30);
         config.segment_bytes_max = (self.names % 3 == 1).then_some(10_000);
         config.compact_lag_ms = if self.names % 7 == 2 { 100 } else { 0 };
+        config.compress = self.swarm.has(Kind::Compression) && self.names % 4 != 3;
         config
     }
 

@@ -78,13 +78,15 @@ pub(crate) enum Kind {
     Backups,
     /// Appenders come and go beside the other writers. No seed draws this.
     Appenders,
+    /// Most partitions are compressed, and that setting changes. No seed draws this.
+    Compression,
 }
 
 /// How many worlds have several shards, whose lives take longer than those of one.
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 34] = [
+    pub(crate) const ALL: [Kind; 35] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -119,6 +121,7 @@ impl Kind {
         Kind::Replicas,
         Kind::Backups,
         Kind::Appenders,
+        Kind::Compression,
     ];
 
     /// The kind of this name.
@@ -208,6 +211,18 @@ impl Swarm {
     /// Whether some batches are larger than a chunk of the cache, or than a WAL file.
     pub(crate) fn has_oversized(&self) -> bool {
         self.has(Kind::Large) && self.seed % 8 == 7
+    }
+
+    /// Where records are compressed, gives most of them some noise and a few nothing else. The first 16
+    /// bytes of `value` stay, and decide the rest.
+    pub(crate) fn add_noise(&self, value: &mut [u8]) {
+        if self.has(Kind::Compression)
+            && let Some((head, rest)) = value.split_first_chunk_mut::<16>()
+        {
+            let mut random = SimRandom::new(u128::from_le_bytes(*head) as u64, "noise");
+            let len = rest.len() * [0, 1, 2, 2, 2, 4][random.below(6) as usize] / 4;
+            rest[..len].fill_with(|| random.draw() as u8);
+        }
     }
 
     /// A world lasts a few seconds, so the defaults leave out purges, the scrub and index files.

@@ -82,8 +82,9 @@ impl<'a> World<'a> {
         shard.log().configure_maintenance(swarm.maintenance()).expect("the settings are valid");
         let zeros = vec![0; shard.log().shards() + (swarm.seed % 3) as usize];
         for index in 0..zeros.len() {
-            let settings =
-                PartitionConfig { compact: index == 1 && swarm.has(Kind::Compaction), ..Default::default() };
+            let compact = index == 1 && swarm.has(Kind::Compaction);
+            let compress = index != 2 && swarm.has(Kind::Compression);
+            let settings = PartitionConfig { compact, compress, ..Default::default() };
             shard.block_on(shard.log().start_create(&format!("p{index}"), settings)).expect("it is created");
         }
         World {
@@ -159,7 +160,8 @@ impl<'a> World<'a> {
         let (needs, mut batches) = (Rc::new(needs), Vec::new());
         for index in indexes {
             // These sizes leave little padding, so that files are promoted.
-            let value = self.random.draw().to_le_bytes().repeat(if is_atomic { 460 } else { 960 });
+            let mut value = self.random.draw().to_le_bytes().repeat(if is_atomic { 460 } else { 960 });
+            self.swarm.add_noise(&mut value);
             let record = Record::new(value).with_key(self.random.below(8).to_string());
             batches.push((partitions[index].clone(), record.clone().into()));
             self.sent[index].push(Sent { record, needs: needs.clone() });

@@ -75,7 +75,9 @@ impl<'a> World<'a> {
         let optional = optional.into_iter().filter(|(kind, _)| swarm.has(*kind)).map(|(_, it)| it);
         let plain = vec![Maintenance::None; 1 + (swarm.seed % 3) as usize];
         let create = |(index, maintenance): (usize, Maintenance)| {
-            let creating = log.create_replica(&format!("r{index}"), settings(maintenance), Some(0));
+            let compress = swarm.has(Kind::Compression) && index != 1;
+            let settings = PartitionConfig { compress, ..settings(maintenance) };
+            let creating = log.create_replica(&format!("r{index}"), settings, Some(0));
             let replica = shard.block_on(creating).expect("a replica is created");
             let reader = (replica.partition().read(ReadFrom::Earliest).skip_trimmed(), 0);
             Owned { replica, maintenance, epoch: 0, committed: 0, reader }
@@ -195,6 +197,7 @@ impl<'a> World<'a> {
                 model.check_batch(&batch).unwrap_or_else(|error| panic!("I3: {error}"));
                 *seen = batch.end_offset().0;
                 self.counted.read += 1;
+                self.counted.count_unpacked(&batch);
             }
         }
     }

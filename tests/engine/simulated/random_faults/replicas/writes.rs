@@ -50,8 +50,10 @@ impl World<'_> {
             let lowest = model.last_epoch();
             let batch_epoch = lowest + self.random.below(u64::from(epoch - lowest) + 1) as u32;
             let (span, is_gap) = (1 + self.random.below(3) as u32, self.random.chance(0.05));
-            let len =
-                (!is_gap).then(|| bytes / count / span as usize * (1 + self.random.below(4) as usize) / 4);
+            // Smaller writes are seldom compressed.
+            let quarters_min = if self.swarm.has(Kind::Compression) { 3 } else { 1 };
+            let mut quarters = || quarters_min.max(1 + self.random.below(4) as usize);
+            let len = (!is_gap).then(|| bytes / count / span as usize * quarters() / 4);
             self.ids += 1;
             let written = Written { base: model.end, span, epoch: batch_epoch, id: self.ids, len };
             let (base, batch_epoch) = (Offset(written.base), LeaderEpoch(batch_epoch));
