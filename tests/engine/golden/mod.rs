@@ -32,9 +32,14 @@ fn golden(name: &str) -> Vec<u8> {
 fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
     let first = specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes));
     let first = first.chain([("segment_v4.bin".to_owned(), specimen::segment_with_spreads())]);
-    // A new release of a codec may compress differently, so this file is made only if it is missing.
-    let units = std::fs::read(place("segment_units_v4.bin")).unwrap_or_else(|_| specimen::units::segment());
-    let first = first.chain([("segment_units_v4.bin".to_owned(), units)]);
+    // A new release of a codec may compress differently, so these files are made only if they are missing.
+    let kept = |name: &str, make: fn() -> Vec<u8>| {
+        (name.to_owned(), std::fs::read(place(name)).unwrap_or_else(|_| make()))
+    };
+    let first = first.chain([
+        kept("segment_units_v4.bin", specimen::units::segment),
+        kept("segment_blocks_v4.bin", specimen::units::segment_of_blocks),
+    ]);
     let third = specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes));
     let first = first.chain(specimen::tiered_trim().map(|(name, bytes)| (format!("{name}_v4.bin"), bytes)));
     first.chain(third).chain([("manifest_statement_v4.bin".to_owned(), specimen::manifest_of_statements())])

@@ -38,12 +38,24 @@ fn mixed(batches: &[Vec<u8>]) -> Vec<Vec<u8>> {
 /// A segment with the first half of [`batches`].
 #[must_use]
 pub fn segment() -> Vec<u8> {
+    segment_of(&mixed(&batches()[..9]), Offset(18))
+}
+
+/// A segment with one LZ4 unit, whose batch of three records needs two blocks.
+#[must_use]
+pub fn segment_of_blocks() -> Vec<u8> {
+    let values = ["first", &"large ".repeat(2700), &"last ".repeat(40)];
+    let batch = records(0, 0, &values.map(|value| record(None, Some(value), MS)));
+    segment_of(&pack(Codec::Lz4, 4096, &[batch]), Offset(3))
+}
+
+fn segment_of(batches: &[Vec<u8>], end: Offset) -> Vec<u8> {
     let mut image = SegmentImage::default();
     image.begin_run(PartitionId(0), Offset(0));
-    for stored in mixed(&batches()[..9]) {
-        image.add_stored(&BatchHeader::read(&stored).unwrap(), &stored);
+    for stored in batches {
+        image.add_stored(&BatchHeader::read(stored).unwrap(), stored);
     }
-    image.end_run(Offset(18));
+    image.end_run(end);
     let identity = SegmentIdentity {
         file: FileNumber(0),
         directory: DIRECTORY,

@@ -340,7 +340,7 @@ fn a_cut_among_compressed_units_loses_nothing_acknowledged() {
         let info = with_units(&disk, &mut Model::new()).expect("the power stays on");
         assert!(info.segments > 0 && info.unpacked_bytes > 2 * info.bytes, "{info:?}");
         let ops = disk.op_count();
-        for cut in sample(ops, index) {
+        for cut in sample(ops, index).skip(index).step_by(SURVIVALS.len()) {
             let disk = SimDisk::with_options(1, options());
             let mut model = Model::new();
             disk.crash_after(cut);

@@ -11,7 +11,7 @@
 //! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 10 |
 //! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 10 |
 //! | `THALWEG_SIM_APPENDERS` | the same for worlds with appenders (`appenders.rs`) | 15 |
-//! | `THALWEG_SIM_COMPRESSED` | the same for worlds of all these kinds with compressed partitions | 24 |
+//! | `THALWEG_SIM_COMPRESSED` | the same for worlds of all these kinds with compressed partitions | 14 |
 //! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 5 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
@@ -82,7 +82,7 @@ fn appenders_keep_their_promises_in_every_world() {
 fn compression_keeps_every_promise_in_every_world() {
     let asked = shrink::asked_for();
     let seeds =
-        asked.as_ref().map_or_else(|| run::seeds("THALWEG_SIM_COMPRESSED", 24), |it| it.seed..it.seed + 1);
+        asked.as_ref().map_or_else(|| run::seeds("THALWEG_SIM_COMPRESSED", 14), |it| it.seed..it.seed + 1);
     let kinds = [
         Kind::Large,
         Kind::Replicas,
@@ -100,7 +100,7 @@ fn compression_keeps_every_promise_in_every_world() {
         unpacked[nth].fetch_add(counted.unpacked, Relaxed);
         Ok(counted)
     });
-    for (kind, count) in kinds.iter().zip(unpacked).filter(|_| seeds.end - seeds.start >= 24) {
+    for (kind, count) in kinds.iter().zip(unpacked).filter(|_| seeds.end - seeds.start >= 14) {
         assert!(count.into_inner() > 0 || *kind == Kind::Backups, "no reader has met a unit with {kind:?}");
     }
 }

@@ -221,7 +221,7 @@ impl World<'_> {
         self.events.note(format!("configure {name}: {config:?}"));
         self.oracle.there.get_mut(&name).expect("it is there").ask(config);
         let ticket = self.log().partition(&name).expect("it is there").configure(config.with_all_stated());
-        self.ask(Asked::Configure { name, config, ticket });
+        self.ask(Asked::Configure { name, config: Box::new(config), ticket });
     }
 
     pub(crate) fn delete(&mut self, name: String) {

@@ -44,7 +44,7 @@ pub(crate) enum Asked {
     },
     Configure {
         name: String,
-        config: PartitionConfig,
+        config: Box<PartitionConfig>,
         ticket: Change,
     },
 }
@@ -115,7 +115,7 @@ impl World<'_> {
                 let Some(answer) = poll(ticket) else { return false };
                 answered::allowed_change(self, answer.as_ref().err());
                 self.events.note(format!("configure {name}: {:?}", done(&answer)));
-                self.oracle.configured(name, *config, done(&answer));
+                self.oracle.configured(name, **config, done(&answer));
             }
         }
         true
