@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
-use thalweg::{AppendResult, Partition, Ticket};
+use thalweg::{AppendResult, Partition, Record, Ticket};
 use thalweg_io::parker::Parker;
 
 use crate::Result;
@@ -26,23 +26,30 @@ use crate::load::{Loaded, histogram, note, record};
 /// An append fails.
 pub(crate) fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Result<Loaded> {
     let total = (per_s * time.as_secs_f64()) as u64;
-    open_while(partitions, per_s, |sent, _| sent < total)
+    open_while(partitions, per_s, repeated(), |sent, _| sent < total)
 }
 
-/// Like [`open`], while `go_on(appends sent, when the next is due)` holds.
+/// The same record for every append.
+pub(crate) fn repeated() -> impl Fn(u64) -> Record {
+    let record = record();
+    move |_| record.clone()
+}
+
+/// Like [`open`], with `record(appends sent)`, while `go_on(appends sent, when the next is due)` holds.
 ///
 /// # Errors
 /// An append fails.
 pub(crate) fn open_while(
     partitions: &[Partition],
     per_s: f64,
+    record: impl Fn(u64) -> Record,
     go_on: impl Fn(u64, Instant) -> bool,
 ) -> Result<Loaded> {
     set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
     let parker = Arc::new(Parker::default());
     let waker = Waker::from(parker.clone());
     let mut context = Context::from_waker(&waker);
-    let (record, mut latency) = (record(), histogram());
+    let mut latency = histogram();
     let mut flying: VecDeque<(Instant, Ticket<AppendResult>)> = VecDeque::new();
     let begin = Instant::now();
     let (mut sent, mut over) = (0u64, false);
@@ -54,7 +61,7 @@ pub(crate) fn open_while(
             if over || due > now {
                 break due;
             }
-            flying.push_back((due, partitions[sent as usize % partitions.len()].append(record.clone())));
+            flying.push_back((due, partitions[sent as usize % partitions.len()].append(record(sent))));
             sent += 1;
         };
         let now = Instant::now();
@@ -95,7 +102,7 @@ mod tests {
             }
             due < *first_due.get_or_init(|| due) + Duration::from_millis(200)
         };
-        let loaded = open_while(&[partition], 1000.0, go_on).unwrap();
+        let loaded = open_while(&[partition], 1000.0, repeated(), go_on).unwrap();
         assert_eq!(loaded.records, 200);
         // Of 120 that were due in the stall, half waited for more than half of it.
         let late = loaded.latency.value_at_quantile(0.75);

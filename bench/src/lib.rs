@@ -15,6 +15,7 @@ mod bench;
 mod catch_up;
 mod clock;
 pub mod columns;
+pub mod delayed;
 pub mod features;
 pub mod floor;
 pub mod kafka;

@@ -55,6 +55,7 @@ pub enum Benchmark {
     Aging,
     Latency,
     Small,
+    Compression,
 }
 
 impl Benchmark {
@@ -68,10 +69,15 @@ impl Benchmark {
     pub fn known() -> impl Iterator<Item = Benchmark> {
         use Benchmark::*;
         let peers = cfg!(feature = "peers").then_some(Peers);
-        Benchmark::FULL_RUN
-            .into_iter()
-            .chain(peers)
-            .chain([Features, SideBySide, Threads, Aging, Latency, Small])
+        Benchmark::FULL_RUN.into_iter().chain(peers).chain([
+            Features,
+            Compression,
+            SideBySide,
+            Threads,
+            Aging,
+            Latency,
+            Small,
+        ])
     }
 
     /// Its name on the command line.
@@ -109,6 +115,9 @@ impl Benchmark {
                 "features",
                 "Every feature through Rust, C, Python and the command line, beside SQLite or a plain tool",
             ),
+            Self::Compression => {
+                ("compression", "Appends, reads, sizes and uploads, with compression and without it")
+            }
             Self::Peers => (
                 "peers",
                 "Other embedded engines under the same load, with every append synced; runs on its own",
@@ -138,6 +147,7 @@ impl Benchmark {
             Self::Waiting => peers::waiting(bench, selection, loads.trial_time),
             Self::Raft => peers::raft::run(bench, loads.trial_time.unwrap_or(bench.time_beside_peers())),
             Self::Features => features::run(bench, selection),
+            Self::Compression => features::compression(bench, selection),
             Self::Peers => peers::compare(bench, &Preset::peers(), selection, bench.time()),
             Self::SideBySide => peers::compare(bench, &Preset::side_by_side(), selection, duration),
             Self::Threads => peers::compare(bench, &Preset::threads(selection), selection, duration),
@@ -165,7 +175,7 @@ pub struct Loads {
     pub trial_time: Option<Duration>,
     /// The number of trials of `sustained`. The default is one, because they are long.
     pub sustained_trials: Option<usize>,
-    /// For `features`, and the comparisons with other engines.
+    /// For `features`, `compression` and the comparisons with other engines.
     pub selection: Selection,
 }
 

@@ -166,12 +166,14 @@ class Steps:
         with_features = [
             self.nextest("Rust tests [optional features]", "full", "package(thalweg-bench)", optional),
             *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka", "features")),
+            self.bench("compression", "--loads=append.batch.json,scan.store.json,size.singles,p99"),
             self.bench("side-by-side", "--duration=0.5"),
             self.bench("latency", "--duration=0.5", "--loads=growing.20000,retaining.20000"),
         ]
         yield from (replace(each, part="features") for each in with_features)
-        in_python = self.bench("features", "--interfaces=python", "--records=1000")
-        yield replace(in_python, name="thalweg bench in Python", command=[*WITH_MODULE, *in_python.command])
+        for name, size in ("features", "--records=1000"), ("compression", "--loads=append.batch,get.cached"):
+            it = self.bench(name, "--interfaces=python", size)
+            yield replace(it, name=f"{it.name} in Python", command=[*WITH_MODULE, *it.command])
         # CI runs it on the workspace's build, whose dependencies have more features.
         yield step("the quick tier on its own build", "lint", ["./tests/run"])
         yield step("packages", "packages", ["tests/release/packages"], "kcat", "pkg-config", "venv")

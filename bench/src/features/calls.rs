@@ -84,6 +84,21 @@ pub(super) fn append(api: Api, case: &Case<'_>, kind: Append) -> Result<f64> {
     })
 }
 
+/// Appends the input again and again, until the trial's time is up.
+pub(super) fn repeat_append(api: Api, case: &Case<'_>, kind: Append) -> Result<f64> {
+    let (step, records) = kind.counts(case);
+    with(api, case, &case.empty_log()?, |store| {
+        let (begin, mut total) = (Instant::now(), 0);
+        while total == 0 || begin.elapsed() < case.bench.time() {
+            let append = |first: u64| store.append(kind, case, first..records.min(first + step));
+            (0..records).step_by(step as usize).try_for_each(append)?;
+            total += records;
+        }
+        let ns = begin.elapsed().as_nanos() as f64 / total as f64;
+        look_up(store, Read::Get, case, records - 1).map(|()| ns)
+    })
+}
+
 pub(super) fn lookup(api: Api, case: &Case<'_>, kind: Read) -> Result<f64> {
     with_input(api, case, |store| Ok(repeat(kind, case, |start| look_up(store, kind, case, start))?.1))
 }

@@ -46,6 +46,7 @@ pub(super) struct Layout {
     pub batch: u64,
     pub is_sealed: bool,
     pub is_keyed: bool,
+    pub is_compressed: bool,
     /// In place of the run's size.
     pub value_bytes: Option<usize>,
 }
@@ -57,6 +58,8 @@ pub(super) struct Case<'a> {
     pub layout: Layout,
     pub records: u64,
     pub value_bytes: usize,
+    /// Whether each value is its number and a constant padding.
+    pub is_padded: bool,
     /// Each value and a newline.
     lines: Bytes,
 }
@@ -65,7 +68,34 @@ impl<'a> Case<'a> {
     pub(super) fn new(bench: &'a Bench<'a>, layout: Layout, records: u64, value_bytes: usize) -> Case<'a> {
         let value_bytes = layout.value_bytes.unwrap_or(value_bytes);
         let layout = Layout { partitions: layout.partitions.min(records), ..layout };
-        Case { bench, layout, records, value_bytes, lines: lines(0..records, value_bytes).into() }
+        Case {
+            bench,
+            layout,
+            records,
+            value_bytes,
+            is_padded: true,
+            lines: lines(0..records, value_bytes).into(),
+        }
+    }
+
+    /// Each value is its number and the next bytes of `stream`, which repeats.
+    pub(super) fn of_stream(
+        bench: &'a Bench<'a>,
+        layout: Layout,
+        records: u64,
+        value_bytes: usize,
+        stream: &[u8],
+    ) -> Case<'a> {
+        let mut lines = Vec::new();
+        for (nth, bytes) in (0..records).zip(stream.chunks_exact(value_bytes - TAG_BYTES).cycle()) {
+            [&tag(nth), bytes, b"\n"].into_iter().for_each(|part| lines.extend_from_slice(part));
+        }
+        Case { bench, layout, records, value_bytes, is_padded: false, lines: lines.into() }
+    }
+
+    /// The bytes of all values.
+    pub(super) fn bytes(&self) -> f64 {
+        self.records as f64 * self.value_bytes as f64
     }
 
     pub(super) fn lines(&self, range: Range<u64>) -> &[u8] {
@@ -75,6 +105,10 @@ impl<'a> Case<'a> {
 
     pub(super) fn value(&self, nth: u64) -> &[u8] {
         &self.lines(nth..nth + 1)[..self.value_bytes]
+    }
+
+    pub(super) fn shared_value(&self, nth: u64) -> Bytes {
+        self.lines.slice_ref(self.value(nth))
     }
 
     /// `records`, or as many as fit into one append.
@@ -106,6 +140,17 @@ impl<'a> Case<'a> {
         self.bench.config.clone().with_data_dir(dir)
     }
 
+    pub(super) fn partition_config(&self) -> PartitionConfig {
+        PartitionConfig::default().with_compress(self.layout.is_compressed)
+    }
+
+    /// A new log, whose partition keeps its settings when an interface opens it.
+    pub(super) fn empty_log(&self) -> Result<PathBuf> {
+        let engine = Engine::open(self.config(&self.scratch("out")))?;
+        partitions::create(&engine, 1, self.partition_config())?;
+        Ok(engine.close().map(|()| self.scratch("out"))?)
+    }
+
     /// The run's settings that differ from the defaults, for the interfaces that take them by name.
     pub(super) fn settings(&self) -> Result<Vec<(String, Value)>> {
         let flatten = |config: Config| thalweg_c::settings::flatten(&config).map_err(|it| it.message);
@@ -130,9 +175,9 @@ impl<'a> Case<'a> {
     pub(super) fn write_log(&self, dir: &Path) -> Result<Engine> {
         const IN_FLIGHT: usize = 4096;
         let engine = Engine::open(self.config(dir))?;
-        let all = partitions::create(&engine, self.layout.partitions as usize, PartitionConfig::default())?;
+        let all = partitions::create(&engine, self.layout.partitions as usize, self.partition_config())?;
         let record = |nth: u64| {
-            let mut record = Record::new(self.lines.slice_ref(self.value(nth)));
+            let mut record = Record::new(self.shared_value(nth));
             let key = || Bytes::copy_from_slice(&tag(nth % (self.records / KEY_REPEATS)));
             (record.key, record.timestamp_ms) = (self.layout.is_keyed.then(key), Some(timestamp_ms(nth)));
             record

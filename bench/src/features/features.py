@@ -1,7 +1,7 @@
 """Python's side of `thalweg bench features`. It runs one trial, and prints the ns of a call or a record.
 
-The arguments are the task as JSON, the input's path and an empty folder. Record n is in partition
-n % partitions.
+The arguments are the task as JSON, the input's path, an empty folder and, unless the values are padded
+numbers, a file with a value on each line. Record n is in partition n % partitions.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ TASK, INPUT, SCRATCH = json.loads(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv
 RECORDS: int = TASK["records"]
 FIRST_MS: int = TASK["first_timestamp_ms"]
 PADDING: bytes = b"x" * (TASK["value_bytes"] - 8)
+LINES = Path(sys.argv[4]).read_bytes() if sys.argv[4:] else b""
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 module = importlib.import_module(TASK["module"])
 
@@ -30,7 +31,10 @@ Records = Iterable[Any]
 
 
 def value(number: int) -> bytes:
-    return b"%08x" % number + PADDING
+    if not LINES:
+        return b"%08x" % number + PADDING
+    start = number * (len(PADDING) + 9)
+    return LINES[start:start + len(PADDING) + 8]
 
 
 def check(found: object, expected: object) -> None:
@@ -172,13 +176,28 @@ def read_all(store: Any, start: int, end: int) -> int:
     return ns
 
 
-def append() -> float:
+def open_for_appends() -> tuple[Any, Callable[[], object]]:
+    """Returns the store, and a function that appends all records."""
     store, (step, records) = Store(INPUT), TASK["counts"]
     call, values = store.appends(TASK["kind"]), [*map(value, range(records))]
     chunks = [(at, values[at:at + step]) for at in range(0, records, step)]
-    _, ns = timed(lambda: [call(*chunk) for chunk in chunks])
+    return store, lambda: [call(*chunk) for chunk in chunks]
+
+
+def append() -> float:
+    (store, append_all), records = open_for_appends(), int(TASK["counts"][1])
+    _, ns = timed(append_all)
     read_all(store, 0, records)
-    return ns / int(records)
+    return ns / records
+
+
+def repeat_append() -> float:
+    (store, append_all), total, ns = open_for_appends(), 0, 0
+    while ns < TASK["seconds"] * 1e9:
+        total, ns = total + RECORDS, ns + timed(append_all)[1]
+    check(store.first.get(total - 1).value, value(RECORDS - 1))
+    store.close()
+    return ns / total
 
 
 def check_lookup(records: list[Any], at: int, count: int, is_backward: bool = False) -> None:

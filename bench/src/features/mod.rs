@@ -2,12 +2,16 @@
 //! tool that a user would otherwise pick.
 //!
 //! [`table`] lists the rows. [`calls`] measures them through a [`store`], which is Rust, C or SQLite,
-//! `features.py` does the same in Python, and [`commands`] on the command line.
+//! `features.py` does the same in Python, and [`commands`] on the command line. [`mod@compression`] makes the
+//! same calls with records that shrink.
 
+mod background;
 mod c;
 mod calls;
 mod case;
 mod commands;
+mod compression;
+mod events;
 mod follow;
 mod plain;
 mod python;
@@ -18,6 +22,7 @@ mod sqlite;
 mod store;
 mod table;
 
+pub(crate) use compression::run as compression;
 pub use follow::follow;
 pub(crate) use run::run;
 pub use table::INTERFACES;

@@ -15,6 +15,8 @@ use crate::Result;
 #[derive(Clone, Copy)]
 pub(super) enum Work {
     Append(Append),
+    /// Appends the input until the time is up.
+    Repeat(Append),
     Lookup(Read),
     Other(&'static str),
 }
@@ -58,6 +60,7 @@ pub(super) fn command(case: &Case<'_>, module: &str, work: Work) -> Result<Comma
     require(case, module)?;
     let mut task = match work {
         Work::Append(kind) => json!({"work": "append", "kind": kind, "counts": kind.counts(case)}),
+        Work::Repeat(kind) => json!({"work": "repeat_append", "kind": kind, "counts": kind.counts(case)}),
         Work::Lookup(kind) => {
             let starts = Vec::from_iter(starts(kind, case));
             json!({"work": "lookup", "kind": kind, "count": kind.count(case), "starts": starts})
@@ -66,6 +69,7 @@ pub(super) fn command(case: &Case<'_>, module: &str, work: Work) -> Result<Comma
     };
     let input = match (module, work) {
         (_, Work::Append(_)) => case.scratch("out"),
+        (_, Work::Repeat(_)) => case.empty_log()?,
         ("thalweg", _) => case.log()?,
         ("json", _) => case.json()?,
         // The program writes these inputs itself.
@@ -80,6 +84,7 @@ pub(super) fn command(case: &Case<'_>, module: &str, work: Work) -> Result<Comma
     task["settings"] = Value::Object(Map::from_iter(case.settings()?));
     let mut command = python(case, "features", include_str!("features.py"))?;
     command.arg(task.to_string()).arg(input).arg(case.scratch(""));
+    command.args((!case.is_padded).then(|| case.text()).transpose()?);
     Ok(command)
 }
 

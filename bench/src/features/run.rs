@@ -30,12 +30,10 @@ pub(crate) fn run(bench: &Bench<'_>, selection: &Selection) -> Result<()> {
     }
     let sizes = [records / GROWTH, records];
     bench.report.borrow_mut().inputs = format!("{} and {records} records of {value_bytes} bytes", sizes[0]);
-    let is_wanted =
-        |way: &&Way| selection.interfaces.is_empty() || selection.interfaces.iter().any(|it| it == way.name);
     for row in selection.choose(&rows(), |row| row.id)? {
         let cases = sizes.map(|records| Case::new(bench, row.layout, records, value_bytes));
         for (ours, peer) in &row.groups {
-            let ours = Vec::from_iter(ours.iter().filter(is_wanted));
+            let ours = Vec::from_iter(ours.iter().filter(|way| is_wanted(selection, way.name)));
             compare(row, &cases, &ours, peer.as_ref())?;
         }
     }
@@ -65,19 +63,36 @@ fn compare(row: &Row, cases: &[Case<'_>; 2], ours: &[&Way], peer: Option<&Way>) 
 fn trial(row: &Row, cases: &[Case<'_>; 2], way: &Way, series: &mut Option<Series>) -> Result<()> {
     let Some(mut grown) = series.take() else { return Ok(()) };
     for (case, figures) in cases.iter().zip([&mut grown.small, &mut grown.large]) {
-        fs::create_dir(case.scratch(""))?;
-        let measured = (way.trial)(case);
-        fs::remove_dir_all(case.scratch(""))?;
-        match measured.map_err(|error| error.downcast::<Missing>()) {
-            Ok(figure) => figures.push(figure),
-            Err(Ok(missing)) => {
-                let skipped = &mut case.bench.report.borrow_mut().skipped;
-                skipped.entry(format!("{}, because {missing}", way.name)).or_default().push(row.id.into());
-                return Ok(());
-            }
-            Err(Err(error)) => return Err(format!("{}, {}: {error}", row.id, way.name).into()),
-        }
+        let Some(figure) = attempt(case, row.id, way.name, || (way.trial)(case))? else { return Ok(()) };
+        figures.push(figure);
     }
     *series = Some(grown);
     Ok(())
+}
+
+pub(super) fn is_wanted(selection: &Selection, interface: &str) -> bool {
+    selection.interfaces.is_empty() || selection.interfaces.iter().any(|it| it == interface)
+}
+
+/// Measures with an empty scratch folder. Returns none, and tells the report, if something is [`Missing`].
+pub(super) fn attempt<T>(
+    case: &Case<'_>,
+    id: &str,
+    way: &str,
+    measure: impl FnOnce() -> Result<T>,
+) -> Result<Option<T>> {
+    fs::create_dir(case.scratch(""))?;
+    let measured = measure();
+    fs::remove_dir_all(case.scratch(""))?;
+    match measured.map_err(|error| error.downcast::<Missing>()) {
+        Ok(found) => Ok(Some(found)),
+        Err(Ok(missing)) => {
+            let skipped = &mut case.bench.report.borrow_mut().skipped;
+            let rows = skipped.entry(format!("{way}, because {missing}")).or_default();
+            rows.push(id.into());
+            rows.dedup();
+            Ok(None)
+        }
+        Err(Err(error)) => Err(format!("{id}, {way}: {error}").into()),
+    }
 }

@@ -14,14 +14,21 @@ use crate::Result;
 use crate::result::Unit;
 
 /// The names of Thalweg's interfaces in the rows.
-pub const INTERFACES: [&str; 4] = ["rust", "c", "python", "cli"];
+pub const INTERFACES: [&str; 5] = ["rust", "c", "python", "cli", "broker"];
 
 /// What each trial writes for itself.
-const OWN: Layout =
-    Layout { name: None, partitions: 1, batch: 1, is_sealed: false, is_keyed: false, value_bytes: None };
-const PLAIN: Layout = Layout { name: Some("plain"), ..OWN };
-const SEALED: Layout = Layout { name: Some("sealed"), is_sealed: true, ..OWN };
-const BATCHED: Layout = Layout { name: Some("batched"), batch: 1000, ..SEALED };
+const OWN: Layout = Layout {
+    name: None,
+    partitions: 1,
+    batch: 1,
+    is_sealed: false,
+    is_keyed: false,
+    is_compressed: false,
+    value_bytes: None,
+};
+pub(super) const PLAIN: Layout = Layout { name: Some("plain"), ..OWN };
+pub(super) const SEALED: Layout = Layout { name: Some("sealed"), is_sealed: true, ..OWN };
+pub(super) const BATCHED: Layout = Layout { name: Some("batched"), batch: 1000, ..SEALED };
 const SPREAD: Layout = Layout { name: Some("spread"), partitions: 1000, ..OWN };
 const SPREAD_SEALED: Layout = Layout { name: Some("spread-sealed"), is_sealed: true, ..SPREAD };
 const SHORT: Layout = Layout { name: Some("short"), value_bytes: Some(16), ..OWN };

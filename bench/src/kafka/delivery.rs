@@ -51,7 +51,7 @@ pub(super) fn deliver(
 }
 
 /// A consumer of partition 0.
-pub(super) struct Consumer {
+pub(crate) struct Consumer {
     stream: TcpStream,
     topic: String,
     next: i64,
@@ -59,7 +59,7 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// Connects to read from offset `next` on.
-    pub(super) fn connect(address: SocketAddr, topic: &str, next: i64) -> Result<Consumer> {
+    pub(crate) fn connect(address: SocketAddr, topic: &str, next: i64) -> Result<Consumer> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -67,7 +67,7 @@ impl Consumer {
     }
 
     /// Fetches new records, and returns their number.
-    pub(super) fn poll(&mut self) -> Result<u32> {
+    pub(crate) fn poll(&mut self) -> Result<u32> {
         self.stream.write_all(&frames::fetch(&self.topic, self.next)?)?;
         let mut len = [0; 4];
         self.stream.read_exact(&mut len)?;

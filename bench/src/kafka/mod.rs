@@ -16,7 +16,10 @@ mod transactions;
 mod validation;
 
 pub(crate) use catch_up::catch_up;
+pub(crate) use delivery::Consumer;
 pub use frames::batch_of;
 #[cfg(feature = "librdkafka")]
 pub use librdkafka::DefaultProducer;
 pub use run::run;
+pub(crate) use sender::send_all;
+pub(crate) use served::Served;

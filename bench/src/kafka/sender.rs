@@ -124,6 +124,31 @@ impl Sender {
     }
 }
 
+/// Sends each batch to a topic of one partition, and waits for all responses.
+pub(crate) fn send_all(
+    address: SocketAddr,
+    topic: &str,
+    batches: impl Iterator<Item = Result<Bytes>>,
+) -> Result<()> {
+    let Sender { mut repeaters, runtime } = Sender::connect(address, topic, 1, 1)?;
+    let mut repeater = repeaters.pop().ok_or("there is no producer")?;
+    let mut batches = batches.fuse();
+    runtime.block_on(async move {
+        loop {
+            while repeater.in_flight < EACH_MAX
+                && let Some(batch) = batches.next()
+            {
+                repeater.batch = batch?;
+                repeater.add()?;
+            }
+            if repeater.in_flight == 0 {
+                return Ok(());
+            }
+            repeater.settle().await?;
+        }
+    })
+}
+
 /// The built-in client: as many producers on this thread as the requests in flight need.
 pub(super) struct Producers(pub(super) SocketAddr);
 

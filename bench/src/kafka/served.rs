@@ -10,6 +10,8 @@ use thalweg_broker::broker::{Broker, BrokerError, Deployment, Running};
 use thalweg_broker::config::{AdminConfig, BrokerConfig, ListenerConfig};
 use thalweg_broker::server::runtime;
 use thalweg_broker::topics::{Settings, Topic};
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::TierConfig;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -18,9 +20,9 @@ use crate::append::KEPT_BYTES;
 use crate::bench::{Bench, Place, run_at};
 
 /// A broker that serves clients on loopback.
-pub(super) struct Served {
+pub(crate) struct Served {
     /// The address on which it listens.
-    pub(super) address: SocketAddr,
+    pub(crate) address: SocketAddr,
     runtime: Handle,
     broker: Arc<Broker>,
     serving: JoinHandle<std::result::Result<(), BrokerError>>,
@@ -37,9 +39,25 @@ impl Served {
     pub(super) fn start_on(bench: &Bench<'_>, name: &str, backend: BackendSetting) -> Result<Served> {
         let mut config = config(bench, name);
         config.engine.threads.backend = backend;
+        Served::launch(async { Ok(Running::launch(config, Deployment::Single).await?) })
+    }
+
+    /// Starts a broker with an object store.
+    pub(crate) fn start_tiered(
+        bench: &Bench<'_>,
+        name: &str,
+        tier: TierConfig,
+        store: Arc<dyn ObjectStore>,
+    ) -> Result<Served> {
+        let mut config = config(bench, name);
+        config.tier = tier;
+        Served::launch(async { Ok(Running::start_on(config, store).await?) })
+    }
+
+    fn launch(start: impl Future<Output = Result<Running>>) -> Result<Served> {
         run_at(Place::Anywhere); // new threads inherit this thread's affinity
         let runtime = runtime(None)?;
-        let running = runtime.block_on(Running::launch(config, Deployment::Single))?;
+        let running = runtime.block_on(start)?;
         let address = running.listeners().first().ok_or("the broker has no listener")?.address;
         let broker = running.broker().clone();
         let (stop, stopped) = oneshot::channel();
@@ -62,12 +80,22 @@ impl Served {
     /// Creates a topic whose partitions retain `bytes` together.
     pub(super) fn topic_retaining(&self, name: &str, partitions: i32, bytes: u64) -> Result<Arc<Topic>> {
         let kept = bytes / u64::from(partitions.unsigned_abs().max(1));
-        let settings = Settings::new([("retention.bytes".to_owned(), kept.to_string())])?;
+        self.topic_with(name, partitions, ("retention.bytes", &kept.to_string()))
+    }
+
+    /// Creates a topic with one setting.
+    pub(crate) fn topic_with(
+        &self,
+        name: &str,
+        partitions: i32,
+        (key, value): (&str, &str),
+    ) -> Result<Arc<Topic>> {
+        let settings = Settings::new([(key.to_owned(), value.to_owned())])?;
         Ok(self.runtime.block_on(self.broker.topics.create(name, partitions, settings))?)
     }
 
     /// Stops the broker.
-    pub(super) fn close(self) -> Result<()> {
+    pub(crate) fn close(self) -> Result<()> {
         let Served { broker, serving, stop, .. } = self;
         drop(broker);
         let _ = stop.send(());

@@ -1,5 +1,6 @@
 //! Runs a preset. For callers that wait, each engine has one log, which stays open for all loads.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::engines::{fill, maintained};
@@ -16,7 +17,7 @@ const RAFT_TRIAL_MAX: Duration = Duration::from_secs(10);
 /// Fits the default batch limit.
 const RECORD_BYTES_MAX: usize = 512 << 10;
 
-/// Narrows or varies `features`, and the comparisons with other engines.
+/// Narrows or varies `features`, `compression` and the comparisons with other engines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Selection {
@@ -24,14 +25,16 @@ pub struct Selection {
     pub loads: Vec<String>,
     /// The numbers of callers that the `threads` benchmark tries. Empty for the powers of two up to 64.
     pub threads: Vec<usize>,
-    /// The size of the records of `threads` and `features`. None for their defaults.
+    /// The size of the records of `threads`, `features` and an `input`. None for their defaults.
     pub record_bytes: Option<usize>,
     /// The engines that the `latency` benchmark measures. Empty for all.
     pub engines: Vec<String>,
-    /// The interfaces that `features` measures. Empty for all.
+    /// The interfaces that `features` and `compression` measure. Empty for all.
     pub interfaces: Vec<String>,
-    /// The records of its large input. None for its default.
+    /// The records of the large input of `features`. None for its default.
     pub records: Option<u64>,
+    /// The file from which `compression` cuts its records. None for generated ones.
+    pub input: Option<PathBuf>,
 }
 
 impl Selection {

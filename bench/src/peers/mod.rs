@@ -42,8 +42,11 @@ use load::Load;
 pub use footprint::measure_small_log;
 pub(crate) use harness::Selection;
 pub(crate) use harness::compare;
+pub(crate) use load::split_mix;
 pub(crate) use presets::Preset;
 pub use raft::reopen_raft;
+#[cfg(feature = "peers")]
+pub(crate) use raft_engine::rate as raft_engine_rate;
 
 /// Runs the preset `waiting`, and measures a small log.
 pub(crate) fn waiting(bench: &Bench<'_>, selection: &Selection, time: Option<Duration>) -> Result<()> {

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use protobuf::descriptor::UninterpretedOption;
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
 use serde::{Deserialize, Serialize};
 
-use super::load::{BATCH_RECORDS, Load, WRITERS};
+use super::load::{BATCH_RECORDS, Load, Shape, WRITERS};
 use super::{About, Peer, Result};
 
 /// Length of a file when they are prefilled, and how much is: more than a run appends.
@@ -66,7 +68,7 @@ pub(super) fn entry(index: u64, record: &[u8]) -> UninterpretedOption {
 }
 
 /// `write(batch, sync = true)`: page cache, then one `fdatasync` for all callers that came together. As by
-/// default it compresses batches from 8 KiB on, in vain: the records are random.
+/// default it compresses batches from 8 KiB on with LZ4.
 pub(super) struct RaftEngine {
     files: Files,
     engine: Engine,
@@ -140,6 +142,22 @@ impl RaftEngine {
         batch.add_entries::<Entries>(writer as u64 + 1, &entries)?;
         Ok(self.engine.write(&mut batch, sync)? as u64)
     }
+}
+
+/// The records per second at the default settings, from threads that each wait for `count` of the values.
+pub(crate) fn rate(
+    dir: &Path,
+    values: &[&[u8]],
+    count: usize,
+    threads: usize,
+    time: Duration,
+) -> Result<f64> {
+    let (peer, next) = (RaftEngine::open(dir)?, AtomicUsize::new(0));
+    let batches = Vec::from_iter(values.chunks_exact(count));
+    let loaded = Load::new(Shape::threads(threads), time).on_threads(|writer, _| {
+        peer.append_batch(writer, batches[next.fetch_add(1, Ordering::Relaxed) % batches.len()])
+    })?;
+    Ok(loaded.per_s() * count as f64)
 }
 
 impl Peer for RaftEngine {

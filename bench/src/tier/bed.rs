@@ -17,7 +17,7 @@ const CACHE_BYTES: u64 = 16 << 20;
 const FILL_RECORDS: usize = 64;
 
 /// The log, its tier and the store.
-pub(super) struct Bed {
+pub(crate) struct Bed {
     pub engine: Engine,
     pub store: Arc<dyn ObjectStore>,
     pub runtime: Handle,
@@ -26,13 +26,13 @@ pub(super) struct Bed {
 }
 
 impl Bed {
-    /// Opens a log in `folder`, whose tier caches `cache_bytes` of what it reads.
-    pub(super) fn open(
+    /// Opens a log in `folder`.
+    pub(crate) fn open(
         bench: &Bench<'_>,
         runtime: &Runtime,
         folder: &'static str,
         store: Arc<dyn ObjectStore>,
-        cache_bytes: u64,
+        config: TierConfig,
     ) -> Result<Bed> {
         let little = bench.config_with_little_cache(folder, CACHE_BYTES);
         let engine = bench.engine(folder, |config| *config = little)?;
@@ -42,15 +42,14 @@ impl Bed {
             upload_age_max_ms: u64::MAX,
             check_interval_ms: u64::MAX,
             gc_grace_ms: 0,
-            cache_bytes,
-            ..TierConfig::default()
+            ..config
         };
         let tier = Tier::start(engine.log(), store.clone(), copy, config, false)?;
         Ok(Bed { engine, store, runtime: runtime.handle().clone(), tier, folder })
     }
 
     /// Closes it, and removes its folder.
-    pub(super) fn close(self, bench: &Bench<'_>) -> Result<()> {
+    pub(crate) fn close(self, bench: &Bench<'_>) -> Result<()> {
         drop(self.tier);
         self.engine.close()?;
         bench.clear(self.folder)
@@ -65,7 +64,7 @@ impl Bed {
     }
 
     /// Uploads all tiered partitions. Returns the bytes per second.
-    pub(super) fn upload(&self) -> Result<f64> {
+    pub(crate) fn upload(&self) -> Result<f64> {
         let (before, begin) = (self.tier.status().uploaded_bytes, Instant::now());
         self.runtime.block_on(self.tier.flush())?;
         let took = begin.elapsed().as_secs_f64();
@@ -79,8 +78,13 @@ impl Bed {
     }
 }
 
+/// The records of [`Bed::fill`] are constant, so compression would leave nothing to measure.
+pub(super) fn uncompressed(cache_bytes: u64) -> TierConfig {
+    TierConfig { compress: false, cache_bytes, ..TierConfig::default() }
+}
+
 /// Removes a partition's local data, so that reads go to the store.
-pub(super) fn forget(partition: &Partition) -> Result<Offset> {
+pub(crate) fn forget(partition: &Partition) -> Result<Offset> {
     let end = partition.describe().wait().ok_or("the engine is closed")?.flushed;
     partition.trim_local(end).wait()?;
     Ok(end)

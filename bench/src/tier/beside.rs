@@ -19,7 +19,7 @@ use thalweg::{Offset, Partition, PartitionConfig, ReadFrom};
 use thalweg_remote::store::Memory;
 use tokio::runtime::Runtime;
 
-use super::bed::{Bed, forget};
+use super::bed::{Bed, forget, uncompressed};
 use crate::append::{kept, us, warm_up};
 use crate::bench::{Bench, Place, run_at, settle};
 use crate::load::{self, Loaded};
@@ -117,8 +117,13 @@ pub(super) struct Beside {
 impl Beside {
     pub(super) fn open(bench: &Bench<'_>, runtime: &Runtime) -> Result<Beside> {
         let bytes = bench.if_quick(READ_BYTES_QUICK, READ_BYTES);
-        let bed =
-            Bed::open(bench, runtime, "tier-beside", Arc::new(Memory::default()), bytes / CACHED_ONE_IN)?;
+        let bed = Bed::open(
+            bench,
+            runtime,
+            "tier-beside",
+            Arc::new(Memory::default()),
+            uncompressed(bytes / CACHED_ONE_IN),
+        )?;
         warm_up(bench, &bed.engine.create("first", kept())?)?;
         let old = bed.fill("old", bytes, true)?;
         bed.upload()?;
@@ -236,7 +241,7 @@ impl Stage {
 }
 
 /// Appends while `other` runs on another thread. Also returns the result of `other`.
-fn append_beside(
+pub(crate) fn append_beside(
     hot: &Partition,
     per_s: u32,
     other: impl FnOnce() -> Result<f64> + Send,
@@ -258,7 +263,7 @@ fn append_beside(
 /// Appends by the clock for as long as `go_on` says: see [`clock::open_while`].
 fn append(hot: &Partition, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> Result<Loaded> {
     run_at(Place::Caller);
-    let loaded = clock::open_while(std::slice::from_ref(hot), per_s.into(), go_on);
+    let loaded = clock::open_while(std::slice::from_ref(hot), per_s.into(), clock::repeated(), go_on);
     run_at(Place::Anywhere);
     loaded
 }

@@ -16,8 +16,10 @@ use thalweg::{FetchOptions, Offset, Partition, ReadFrom};
 use thalweg_remote::store::{self, ObjectStore};
 use tokio::runtime::{Builder, Runtime};
 
-use self::bed::{Bed, forget};
+use self::bed::uncompressed;
+pub(crate) use self::bed::{Bed, forget};
 use self::beside::Beside;
+pub(crate) use self::beside::append_beside;
 use self::copy::{COPIES, Check, PlainCopy};
 use crate::Result;
 use crate::bench::Bench;
@@ -30,7 +32,7 @@ const BYTES_QUICK: u64 = 16 << 20;
 /// One part in so many of them fits into the tier's cache.
 const CACHED_ONE_IN: u64 = 8;
 /// Readers yield to commits until this long after the last commit or trim.
-const QUIET_AFTER: Duration = Duration::from_millis(1100);
+pub(crate) const QUIET_AFTER: Duration = Duration::from_millis(1100);
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
 /// The folder of the files that the plain copies are made of.
@@ -150,7 +152,7 @@ impl Race {
         for_copies: Arc<dyn ObjectStore>,
         bytes: u64,
     ) -> Result<Race> {
-        let bed = Bed::open(bench, runtime, "tier", for_uploads, bytes / CACHED_ONE_IN)?;
+        let bed = Bed::open(bench, runtime, "tier", for_uploads, uncompressed(bytes / CACHED_ONE_IN))?;
         bed.fill("first", bytes, true)?;
         bed.upload()?;
         let copy = PlainCopy::of_objects(&bed, for_copies, &bench.dir.join(FILES))?;

@@ -39,6 +39,27 @@ fn features_measures_the_chosen_rows_and_names_what_it_skips() {
 }
 
 #[test]
+fn compression_shrinks_events_as_real_ones_shrink_and_leaves_noise_alone() {
+    let loads = "append.appender.ticks,get.cached.json,size.batches.json,size.batches.noise";
+    let line = format!("bench compression --quick --loads {loads} --interfaces c,broker --json");
+    let report = Home::new().run(&line).json().remove(0);
+    let figures = report["figures"].as_array().unwrap();
+    for (id, range) in [
+        ("json.lz4", 4.2..5.2),
+        ("json.zstd-1", 6.4..7.8),
+        ("ticks.lz4", 2.0..2.5),
+        ("ticks.zstd-1", 3.2..4.0),
+        ("append.appender.ticks.c.rate.on.off", f64::MIN_POSITIVE..f64::MAX),
+        ("get.cached.json.c.time.on.off", f64::MIN_POSITIVE..f64::MAX),
+        ("size.batches.json.broker.stored.values.on.off", 0.05..0.3),
+        ("size.batches.noise.broker.stored.values.on.off", 0.9..1.1),
+    ] {
+        let figure = figures.iter().find(|it| it["id"] == format!("compression.{id}")).expect(id);
+        assert!(range.contains(&figure["value"].as_f64().unwrap()), "{figure}");
+    }
+}
+
+#[test]
 fn append_counts_the_heap_allocations_of_a_record() {
     let report = Home::new().run("bench append --quick --rounds 1 --seconds 0.02 --json").json().remove(0);
     let row = report["rows"].as_array().unwrap().iter().find(|row| row["id"] == "append.64.heap").unwrap();
@@ -126,7 +147,10 @@ fn invalid_arguments_are_refused() {
     home.run("bench threads --record-bytes 0").fails(2, &["--record-bytes=0", "1 to 524288"]);
     home.run("bench mixed --loads one").fails(2, &["--loads applies only"]);
     home.run("bench mixed --engines thalweg").fails(2, &["--engines applies only"]);
-    home.run("bench mixed --records 1000").fails(2, &["apply only to `features`"]);
+    home.run("bench mixed --records 1000").fails(2, &["applies only to `features`"]);
+    home.run("bench mixed --input events").fails(2, &["--input applies only"]);
+    home.run("bench compression --input events").fails(2, &["--input=events", "No such file"]);
+    home.run("bench compression --input /dev/null").fails(2, &["has 0 B", "at least 1 MiB"]);
     home.run("bench features --records 99").fails(2, &["--records=99", "100 to"]);
     home.run("bench features --loads gets").fails(2, &["no load \"gets\"", "get.sealed"]);
     home.run("bench latency --engines sled").fails(2, &["no engine \"sled\"", "bare_log"]);

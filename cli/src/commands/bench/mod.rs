@@ -43,8 +43,8 @@ pub(crate) struct BenchArgs {
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Benchmark>,
-    /// Run all benchmarks except `features`, `peers`, `side-by-side`, `threads`, `latency`, `small` and
-    /// `aging`
+    /// Run all benchmarks except `features`, `compression`, `peers`, `side-by-side`, `threads`, `latency`,
+    /// `small` and `aging`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -67,8 +67,8 @@ pub(crate) struct BenchArgs {
     /// Without --all, also a trial of `waiting` and `raft` [default: 5]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
-    /// For `features`, `peers`, `waiting`, `side-by-side`, `threads` and `latency`: run only these loads,
-    /// such as get,scan.sealed or burst,raft
+    /// For `features`, `compression`, `peers`, `waiting`, `side-by-side`, `threads` and `latency`: run only
+    /// these loads, such as get,scan.sealed or burst,raft
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "all")]
     loads: Vec<String>,
     /// For `latency`: measure only these of thalweg, thalweg_without_io_uring, bare_log, okaywal and
@@ -78,13 +78,16 @@ pub(crate) struct BenchArgs {
     /// For `threads`: the numbers of callers [default: 1,2,4,8,16,32,64]
     #[arg(long, value_name = "COUNTS", value_delimiter = ',', value_parser = number::count::<usize>)]
     threads: Vec<usize>,
-    /// For `features`: measure only these interfaces
+    /// For `features` and `compression`: measure only these interfaces
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = features::INTERFACES)]
     interfaces: Vec<String>,
     /// For `features`: the records of the large input; the small one has a tenth [default: 250000]
     #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     records: Option<u64>,
-    /// For `features` and `threads`: the size of a record [default: 100 and 1024]
+    /// For `compression`: cut the records from this file of at least 1 MiB [default: generated records]
+    #[arg(long, value_name = "FILE")]
+    input: Option<PathBuf>,
+    /// For `features`, `threads` and --input: the size of a record [default: 100, 1024 and 430]
     #[arg(long, value_name = "N", value_parser = number::count::<usize>)]
     record_bytes: Option<usize>,
     /// Write report.html, report.json, the charts and the percentile files to this directory
@@ -196,6 +199,8 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
     let mut effort = if args.quick { Effort::QUICK } else { Effort::FULL };
     if args.what == [Benchmark::Features] {
         (effort.rounds, effort.seconds) = if args.quick { (1, 0.02) } else { (3, 0.1) };
+    } else if args.what == [Benchmark::Compression] {
+        (effort.rounds, effort.seconds) = if args.quick { (1, 0.02) } else { (3, 2.0) };
     }
     effort.rounds = args.rounds.unwrap_or(effort.rounds);
     effort.seconds = args.seconds.unwrap_or(effort.seconds);
@@ -220,24 +225,26 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
 }
 
 fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
-    let has_loads = |benchmark: &Benchmark| {
-        ["features", "peers", "waiting", "side-by-side", "threads", "latency"].contains(&benchmark.name())
-    };
-    if !args.loads.is_empty() && !args.what.iter().any(has_loads) {
-        bail!(
-            "--loads applies only to `features`, `peers`, `waiting`, `side-by-side`, `threads` and `latency`"
-        );
+    let with_loads = ["features", "compression", "peers", "waiting", "side-by-side", "threads", "latency"];
+    if !args.loads.is_empty() && !args.what.iter().any(|it| with_loads.contains(&it.name())) {
+        bail!("--loads applies only to `{}`", with_loads.join("`, `"));
     }
-    let [has_threads, has_features] =
-        [Benchmark::Threads, Benchmark::Features].map(|it| args.what.contains(&it));
+    let [has_threads, has_features, has_compression] =
+        [Benchmark::Threads, Benchmark::Features, Benchmark::Compression].map(|it| args.what.contains(&it));
     if !args.threads.is_empty() && !has_threads {
         bail!("--threads applies only to `threads`");
     }
-    if args.record_bytes.is_some() && !has_threads && !has_features {
-        bail!("--record-bytes applies only to `features` and `threads`");
+    if args.input.is_some() && !has_compression {
+        bail!("--input applies only to `compression`");
     }
-    if (!args.interfaces.is_empty() || args.records.is_some()) && !has_features {
-        bail!("--interfaces and --records apply only to `features`");
+    if args.record_bytes.is_some() && !has_threads && !has_features && args.input.is_none() {
+        bail!("--record-bytes applies only to `features`, `threads` and --input");
+    }
+    if !args.interfaces.is_empty() && !has_features && !has_compression {
+        bail!("--interfaces applies only to `features` and `compression`");
+    }
+    if args.records.is_some() && !has_features {
+        bail!("--records applies only to `features`");
     }
     if !args.engines.is_empty() && !args.what.contains(&Benchmark::Latency) {
         bail!("--engines applies only to `latency`");
@@ -252,6 +259,7 @@ fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
     loads.selection.engines.clone_from(&args.engines);
     loads.selection.threads.clone_from(&args.threads);
     loads.selection.interfaces.clone_from(&args.interfaces);
+    loads.selection.input.clone_from(&args.input);
     loads.selection.records = args.records;
     loads.selection.record_bytes = args.record_bytes;
     loads.selection.validate().map_err(|error| anyhow!(error))?;

@@ -4,7 +4,6 @@
 mod librdkafka;
 mod reading;
 mod served;
-mod store;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use thalweg_bench::delayed::Delayed;
 use thalweg_bench::load::Loaded;
 use thalweg_remote::modes::StorageMode::{self, Diskless, Hybrid, Local};
 use thalweg_remote::store::{Folder, ObjectStore, StoreOptions};
 
 use self::served::Served;
-use self::store::Delayed;
 use crate::broker::Connector;
 use crate::commands::bench::cluster::requests;
 use crate::commands::bench::figures::{self, Report, TrialArgs};

@@ -20,6 +20,8 @@ impl Served {
     pub(super) async fn start(data_dir: &Path, store: Arc<dyn ObjectStore>) -> anyhow::Result<Served> {
         let mut config = BrokerConfig::default();
         (config.engine.data_dir, config.admin.enabled) = (data_dir.to_owned(), false);
+        // The records are constant, so compression would leave nothing to read from the store.
+        config.tier.compress = false;
         config.listeners[0].address.set_port(0);
         let ((report, reported), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
         let serve = move || {

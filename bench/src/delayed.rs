@@ -1,9 +1,9 @@
 //! An object store whose PUTs and GETs can be delayed, and are counted.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thalweg_remote::store::{Created, Multipart, ObjectInfo, ObjectStore, Page, StoreFuture};
@@ -11,40 +11,57 @@ use thalweg_remote::store::{Created, Multipart, ObjectInfo, ObjectStore, Page, S
 const OUTLIER_ONE_IN: u64 = 100;
 const OUTLIER: Duration = Duration::from_secs(2);
 
-pub(super) struct Delayed {
-    pub store: Arc<dyn ObjectStore>,
+/// A store with no delays until they are set.
+pub struct Delayed {
+    store: Arc<dyn ObjectStore>,
     delay_ms: AtomicU64,
     has_outliers: AtomicBool,
     puts: AtomicU64,
     others: AtomicU64,
     get_delay_ms: AtomicU64,
     gets: AtomicU64,
+    /// The bytes per second of the link, and when it is idle again.
+    link: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Delayed {
-    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Delayed {
-        let (delay_ms, has_outliers, puts, others, get_delay_ms, gets) = Default::default();
-        Delayed { store, delay_ms, has_outliers, puts, others, get_delay_ms, gets }
+    /// Wraps `store`.
+    pub fn new(store: Arc<dyn ObjectStore>) -> Delayed {
+        let (delay_ms, has_outliers, puts, others, get_delay_ms, gets, link) = Default::default();
+        Delayed { store, delay_ms, has_outliers, puts, others, get_delay_ms, gets, link }
+    }
+
+    /// Makes the GETs of ranges share a link of this speed.
+    pub(crate) fn set_link(&self, bytes_per_s: u64) {
+        *self.link.lock().unwrap_or_else(PoisonError::into_inner) = Some((bytes_per_s, Instant::now()));
+    }
+
+    /// When a response that is ready now will have crossed the link.
+    fn arrival(&self, bytes: usize) -> Option<Instant> {
+        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        let (bytes_per_s, idle_at) = link.as_mut()?;
+        *idle_at = Instant::now().max(*idle_at) + Duration::from_secs_f64(bytes as f64 / *bytes_per_s as f64);
+        Some(*idle_at)
     }
 
     /// Adds this to each GET of a range.
-    pub(super) fn set_get_delay(&self, delay_ms: u64) {
+    pub fn set_get_delay(&self, delay_ms: u64) {
         self.get_delay_ms.store(delay_ms, Ordering::Relaxed);
     }
 
     /// The GETs of ranges so far.
-    pub(super) fn gets(&self) -> u64 {
+    pub fn gets(&self) -> u64 {
         self.gets.load(Ordering::Relaxed)
     }
 
     /// Adds this to each PUT. With `has_outliers`, one in a hundred gets 2 s instead.
-    pub(super) fn set_delay(&self, delay_ms: u64, has_outliers: bool) {
+    pub fn set_delay(&self, delay_ms: u64, has_outliers: bool) {
         self.delay_ms.store(delay_ms, Ordering::Relaxed);
         self.has_outliers.store(has_outliers, Ordering::Relaxed);
     }
 
     /// The PUTs so far, and all other requests.
-    pub(super) fn requests(&self) -> [u64; 2] {
+    pub fn requests(&self) -> [u64; 2] {
         [&self.puts, &self.others].map(|count| count.load(Ordering::Relaxed))
     }
 
@@ -96,7 +113,11 @@ impl ObjectStore for Delayed {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            self.counted().get_range(name, range).await
+            let bytes = self.counted().get_range(name, range).await?;
+            if let Some(arrival) = self.arrival(bytes.len()) {
+                tokio::time::sleep_until(arrival.into()).await;
+            }
+            Ok(bytes)
         })
     }
 
