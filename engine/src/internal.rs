@@ -83,15 +83,15 @@ pub mod probe {
 pub mod record {
     pub use crate::record::{
         AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, Codec, Header, MarkerEffect, Oldest, Packer,
-        Packing, Record, RecordRefs, RunTimes, Spread, TimeRange, UNPACKED_BYTES_MAX, check_batch,
-        cut_before, encoded_len_max, is_ahead, stored_codec, unpack, write_record,
+        Packing, Record, RecordRefs, RunTimes, Savings, Size, Spread, TimeRange, UNPACKED_BYTES_MAX,
+        check_batch, cut_before, encoded_len_max, is_ahead, stored_codec, unpack, write_record,
     };
 }
 
 pub mod segment {
     pub use crate::segment::{
-        ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, ReadError, Run, SegmentIdentity, SegmentImage,
-        TRAILER_BYTES, Trailer, decode_footer, encode_footer, read_entry,
+        CheckedEntry, ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, ReadError, Run, SegmentIdentity,
+        SegmentImage, TRAILER_BYTES, Trailer, decode_footer, encode_footer,
     };
 }
 

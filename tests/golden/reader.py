@@ -178,7 +178,7 @@ def segment(data):
 def show_run(data, run, entries):
     partition, count, first, flags, base, end, min_ms, max_ms, size, held = run
     spread, flags = divmod(flags, 1 << 16)
-    check(flags < 2, "run flags")
+    savings, flags = divmod(flags, 2)
     show("run", partition=partition, entry_count=count, first_entry=first, compacted=flags == 1,
          base_offset=base, end_offset=end, min_timestamp=min_ms, max_timestamp=max_ms, bytes=size,
          records=held)
@@ -201,6 +201,9 @@ def show_run(data, run, entries):
         total += length
         check(upto_ms == max(header["max_ms"] for header in headers), "largest timestamp of the entry")
     check(total == size and held == sum(header["count"] for header in headers), "sums of the run")
+    shift = max((savings >> 10) - 1, 0)
+    saved = sum(header["unpacked"] for header in headers) - size
+    check(savings - 1024 * shift == saved >> shift, "savings of the run")
     check(all(header["partition"] == partition for header in headers), "partition of the run")
     check(min_ms == min(header["base_ms"] for header in headers), "smallest timestamp of the run")
 

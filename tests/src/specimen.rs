@@ -179,6 +179,7 @@ fn run(
         min_timestamp_ms: times.0,
         max_timestamp_ms: times.1,
         bytes,
+        savings: Default::default(),
         records: end - base,
         spread: Spread::UNKNOWN,
     });
@@ -395,7 +396,7 @@ fn manifest_of_store_settings() -> Vec<u8> {
 pub fn manifest_of_statements() -> Vec<u8> {
     let nothing = PartitionConfig::default();
     let stated = nothing.with_retention_age_max_ms(Some(3000)).with_tiered(false).with_compact(true);
-    let mut overridden = with_own_statement(stated.with_segment_bytes_max(None), true);
+    let mut overridden = with_own_statement(stated.with_segment_bytes_max(None).with_compress(true), true);
     overridden.retention.age_max_ms = Some(9000);
     let created = |id: u32, config| Change::PartitionCreated {
         partition: PartitionId(id),

@@ -199,6 +199,18 @@ typedef struct {
   uint64_t bytes;
 } ThalwegPartitionInfo;
 
+// A partition's size, after and before compression.
+typedef struct {
+  // The bytes that its batches take on disk. Retention counts these.
+  uint64_t bytes;
+  // The bytes of the same batches before compression.
+  uint64_t unpacked_bytes;
+  // The bytes that its batches take in the object store.
+  uint64_t store_bytes;
+  // The bytes of those before compression.
+  uint64_t store_unpacked_bytes;
+} ThalwegSizeInfo;
+
 // As `ThalwegTextCallback`, for a metric.
 typedef void (*ThalwegMetricCallback)(void *context, const char *name, uint64_t value);
 
@@ -524,6 +536,9 @@ ThalwegStatus thalweg_delete(const ThalwegLog *log, const char *name);
 
 // Gets the partition's offsets and size.
 ThalwegStatus thalweg_describe(const ThalwegPartition *partition, ThalwegPartitionInfo *info);
+
+// Gets the partition's size after and before compression, on disk and in the object store.
+ThalwegStatus thalweg_describe_size(const ThalwegPartition *partition, ThalwegSizeInfo *info);
 
 // Durably changes some of a partition's settings: `"retention.bytes_max=1000000 retention.age_max_ms=null"`.
 // The others stay.

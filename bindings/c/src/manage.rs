@@ -3,6 +3,7 @@
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::mem::MaybeUninit;
 
+use thalweg::PartitionInfo;
 use thalweg::internal::block_on;
 
 use crate::log::{ThalwegLog, ThalwegPartition};
@@ -19,6 +20,19 @@ pub struct ThalwegPartitionInfo {
     pub end_offset: u64,
     /// The bytes of its batches on disk.
     pub bytes: u64,
+}
+
+/// A partition's size, after and before compression.
+#[repr(C)]
+pub struct ThalwegSizeInfo {
+    /// The bytes that its batches take on disk. Retention counts these.
+    pub bytes: u64,
+    /// The bytes of the same batches before compression.
+    pub unpacked_bytes: u64,
+    /// The bytes that its batches take in the object store.
+    pub store_bytes: u64,
+    /// The bytes of those before compression.
+    pub store_unpacked_bytes: u64,
 }
 
 /// Receives a text, which is valid until it returns. It must not throw, jump or close the log.
@@ -72,6 +86,21 @@ pub extern "C" fn thalweg_describe(
         let info = block_on(partition.0.describe())?;
         let (start_offset, end_offset) = (info.log_start.0, info.flushed.0);
         out.write(ThalwegPartitionInfo { start_offset, end_offset, bytes: info.bytes });
+        Ok(Status::Ok)
+    })
+}
+
+/// Gets the partition's size after and before compression, on disk and in the object store.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_describe_size(
+    partition: Option<&ThalwegPartition>,
+    info: Option<&mut MaybeUninit<ThalwegSizeInfo>>,
+) -> Status {
+    guard(|| {
+        let (partition, out) = (required(partition, "partition")?, required(info, "info")?);
+        let PartitionInfo { bytes, unpacked_bytes, store_bytes, store_unpacked_bytes, .. } =
+            block_on(partition.0.describe())?;
+        out.write(ThalwegSizeInfo { bytes, unpacked_bytes, store_bytes, store_unpacked_bytes });
         Ok(Status::Ok)
     })
 }

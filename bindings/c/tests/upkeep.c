@@ -30,7 +30,10 @@ static void close_all(void) {
 
 static ThalwegPartitionInfo info(const ThalwegPartition *partition) {
     ThalwegPartitionInfo found;
+    ThalwegSizeInfo size;
     IS(thalweg_describe(partition, &found), OK);
+    IS(thalweg_describe_size(partition, &size), OK);
+    assert(size.unpacked_bytes == size.bytes && size.store_bytes == 0 && size.store_unpacked_bytes == 0);
     return found;
 }
 

@@ -117,6 +117,14 @@ impl Partition {
         })
     }
 
+    fn describe_size(&self) -> Operation {
+        let partition = self.handle.clone();
+        self.start(async move {
+            let info = partition.describe().await?;
+            Ok((info.bytes, info.unpacked_bytes, info.store_bytes, info.store_unpacked_bytes))
+        })
+    }
+
     fn describe_store(&self) -> Operation {
         let partition = self.handle.clone();
         self.start(async move {

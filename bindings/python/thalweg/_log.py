@@ -419,6 +419,15 @@ class PartitionInfo(NamedTuple):
     settings: Settings
 
 
+class SizeInfo(NamedTuple):
+    """A partition's bytes on disk and in the object store, each after and before compression."""
+
+    bytes: int
+    unpacked_bytes: int
+    store_bytes: int
+    store_unpacked_bytes: int
+
+
 class StoreInfo(NamedTuple):
     """The first offset on disk, the offset after the last uploaded record or 0, and the uploaded bytes."""
 
@@ -531,6 +540,10 @@ class Partition:
         """The partition's offsets, size and settings."""
         start, end, size, settings = wait(self._native.describe())
         return PartitionInfo(start, end, size, _from_texts(settings))
+
+    def describe_size(self) -> SizeInfo:
+        """The partition's size after and before compression."""
+        return SizeInfo._make(wait(self._native.describe_size()))
 
     def describe_store(self) -> StoreInfo:
         """Which of the partition's records are on disk, and which in the object store."""

@@ -78,6 +78,11 @@ fn print(out: &mut Out, report: &VerifyReport) -> io::Result<()> {
         "read {files} files, {bytes}: \
          {partitions} partitions, {segments} segments, {groups} groups, {batches} batches"
     ))?;
+    if report.unpacked_bytes > report.batch_bytes {
+        let [stored, unpacked] =
+            [report.batch_bytes, report.unpacked_bytes].map(|it| ByteSize(it).display().iec());
+        out.line(format_args!("the batches take {stored}, and {unpacked} unpacked"))?;
+    }
     for Damage { path, position, reason, .. } in &report.unfinished {
         let path = path.display();
         out.line(format_args!(

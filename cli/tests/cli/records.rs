@@ -200,8 +200,8 @@ fn a_list_has_every_partition() {
     assert_eq!(got[0]["config"]["compact"], true);
     let table = home.run("log list");
     let rows: Vec<Vec<&str>> = table.quiet().lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(rows[0], ["NAME", "ID", "LOG", "START", "FLUSHED", "END", "BYTES", "SEGMENTS", "KEEPS"]);
-    assert_eq!((&rows[2][..4], rows[2][7]), (&["p", "0", "1", "3"][..], "all"));
+    assert_eq!(rows[0].join(" "), "NAME ID LOG START FLUSHED END BYTES UNPACKED SEGMENTS KEEPS");
+    assert_eq!((&rows[2][..4], rows[2][9]), (&["p", "0", "1", "3"][..], "all"));
     assert!(table.text().contains("7days, 10.0 GiB\n"), "{}", table.text());
 }
 
@@ -231,6 +231,21 @@ fn creating_a_partition_again_applies_only_a_setting_that_has_changed() {
     assert_eq!(days("create p --retention-age none --if-not-exists"), None);
     assert_eq!(config("configure p --expire-by-timestamp true")["expire_by_timestamp"], true);
     assert_eq!(config("configure p --retention-age 3d")["expire_by_timestamp"], true);
+}
+
+#[test]
+fn a_partition_is_compressed_until_it_is_configured_not_to() {
+    let home = Home::new();
+    let lines = "the same line again\n".repeat(1000);
+    home.write("in", &lines);
+    let imported_bytes = || {
+        home.run("log import p in").quiet();
+        home.run("log describe p --json").json()[0]["bytes"].as_u64().unwrap()
+    };
+    assert_eq!(home.run("log create p --compress --json").json()[0]["config"]["compress"], true);
+    assert!(imported_bytes() < 10_000);
+    assert_eq!(home.run("log configure p --compress false --json").json()[0]["config"]["compress"], false);
+    assert!(imported_bytes() > 20_000);
 }
 
 #[test]

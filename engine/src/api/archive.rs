@@ -73,8 +73,9 @@ pub(super) fn cover(info: &mut PartitionInfo, probed: Probed) -> Result<(), Fetc
     match probed {
         Ok(Some(Found { log_start, stored, .. })) => {
             // Both ends may have moved since `info` was taken.
-            let (end, bytes) = stored.unwrap_or_default();
-            (info.log_start, info.store_bytes) = (log_start.min(info.local_start), bytes);
+            let (end, size) = stored.unwrap_or_default();
+            info.log_start = log_start.min(info.local_start);
+            (info.store_bytes, info.store_unpacked_bytes) = (size.bytes, size.unpacked_bytes);
             info.store_end = Some(end.min(info.flushed)).filter(|end| *end > Offset(0));
         }
         Err(error @ (FetchError::History { .. } | FetchError::CorruptHistory { .. })) => return Err(error),

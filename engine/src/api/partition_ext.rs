@@ -76,8 +76,8 @@ impl PartitionExt for Partition {
     }
 
     fn set_remote_range(&self, range: Range<Offset>, remote: Arc<dyn RemoteLog>) -> Ticket<Option<Offset>> {
-        let (bytes, newest_ms) = (remote.stored_bytes(self.id), remote.newest_ms(self.id));
-        let remote_range = RemoteRange { range, bytes, newest_ms, by: remote };
+        let (size, newest_ms) = (remote.stored_size(self.id), remote.newest_ms(self.id));
+        let remote_range = RemoteRange { range, size, newest_ms, by: remote };
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::RemoteRange(self.id, remote_range, slot))
     }
 

@@ -66,6 +66,7 @@ pub enum Dumped {
         end_offset: u64,
         entries: u32,
         bytes: u64,
+        unpacked_bytes: u64,
         records: u64,
         compacted: bool,
     },
@@ -251,6 +252,7 @@ impl Pieces<'_> {
                 end_offset: run.end_offset.0,
                 entries: run.entry_count,
                 bytes: run.bytes,
+                unpacked_bytes: run.unpacked_bytes(),
                 records: run.records,
                 compacted: run.compacted,
             });

@@ -11,7 +11,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::remote::{RemoteFrom, RemoteHints};
 use crate::mailbox::slot::Slot;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
-use crate::record::{BATCH_HEADER_BYTES, BatchView, TimeRange};
+use crate::record::{BATCH_HEADER_BYTES, BatchView, Size, TimeRange};
 use crate::scheduler::Class;
 use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 
@@ -338,8 +338,8 @@ pub(crate) struct Found {
     /// Whether the partition may have records after `end` that the reader cannot get.
     pub is_end_hidden: bool,
     pub compacted: Compacted,
-    /// For a probe: the partition's end and bytes in tiered storage, if an archive was asked.
-    pub stored: Option<(Offset, u64)>,
+    /// For a probe: the partition's end and size in tiered storage, if an archive was asked.
+    pub stored: Option<(Offset, Size)>,
 }
 
 pub(crate) struct FetchRequest {

@@ -155,12 +155,16 @@ pub struct PartitionInfo {
     pub flushed: Offset,
     /// The next offset to be assigned.
     pub log_end: Offset,
-    /// Bytes of its batches on disk, in the WAL and in segments.
+    /// Bytes of its batches on disk, in the WAL and in segments, after compression. Retention counts these.
     pub bytes: u64,
+    /// Bytes of the same batches before compression, within 0.2%.
+    pub unpacked_bytes: u64,
     /// Offset after the last uploaded record. None if nothing is uploaded, or the log has no store here.
     pub store_end: Option<Offset>,
     /// Bytes of its batches in the object store. Some of those may also be on disk.
     pub store_bytes: u64,
+    /// Bytes of the same batches before compression, within 0.2%.
+    pub store_unpacked_bytes: u64,
     /// Segments that hold a part of it.
     pub segments: u64,
     /// The newest segment that a merge produced, not counting segments in index files. It changes whenever

@@ -12,7 +12,7 @@ use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
-use crate::record::{BatchView, TimeRange};
+use crate::record::{BatchView, Size, TimeRange};
 use crate::segment::IndexEntry;
 
 /// Serves the records that partitions no longer have on disk.
@@ -36,14 +36,14 @@ pub trait RemoteLog: Send + Sync + 'static {
         false
     }
 
-    /// An upper bound on the timestamps that it has of a partition. It is called with `stored_bytes`.
+    /// An upper bound on the timestamps that it has of a partition. It is called with `stored_size`.
     fn newest_ms(&self, _partition: PartitionId) -> i64 {
         i64::MAX
     }
 
-    /// The bytes that it has of a partition. This is called by whoever sets the partition's remote range.
-    fn stored_bytes(&self, _partition: PartitionId) -> u64 {
-        0
+    /// The size of what it has of a partition. The thread that sets the partition's remote range calls it.
+    fn stored_size(&self, _partition: PartitionId) -> Size {
+        Size::default()
     }
 }
 
@@ -261,11 +261,11 @@ impl RemoteFetch {
         self.request.remote.is_probe
     }
 
-    /// Responds to a probe with the offsets and bytes that the store has, if it has the partition.
-    pub fn describe(self, stored: Option<(Range<Offset>, u64)>) {
+    /// Responds to a probe with the offsets and the size that the store has, if it has the partition.
+    pub fn describe(self, stored: Option<(Range<Offset>, Size)>) {
         let log_start =
             stored.as_ref().map_or(self.local_start, |it| it.0.start.clamp(self.start, self.local_start));
-        let stored = stored.map(|(range, bytes)| (range.end, bytes));
+        let stored = stored.map(|(range, size)| (range.end, size));
         self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
     }
 
@@ -300,7 +300,7 @@ impl Drop for RemoteFetch {
 /// A partition's offsets in tiered storage, and the log that serves them.
 pub(crate) struct RemoteRange {
     pub range: Range<Offset>,
-    pub bytes: u64,
+    pub size: Size,
     pub newest_ms: i64,
     pub by: Arc<dyn RemoteLog>,
 }
@@ -359,8 +359,8 @@ pub struct StoredPartition {
     pub config: PartitionConfig,
     /// Its offsets.
     pub range: Range<Offset>,
-    /// The bytes of its batches.
-    pub bytes: u64,
+    /// The size of its batches.
+    pub size: Size,
 }
 
 /// All partitions of a store and the log that serves them, or why they are unknown.
@@ -377,6 +377,8 @@ pub struct UploadBacklog {
     pub from: Offset,
     /// The high watermark: the offset after the last record that can be uploaded.
     pub to: Offset,
-    /// The approximate size of these records, bytes.
+    /// The approximate size of these records on disk, bytes.
     pub bytes: u64,
+    /// The same once they are unpacked.
+    pub unpacked_bytes: u64,
 }

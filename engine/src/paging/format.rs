@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
-use crate::record::Spread;
+use crate::record::{Savings, Spread};
 use crate::state::lifetime::Lifetime;
 use crate::state::runs::{RunKind, RunRef};
 use crate::wire::{Fields, Malformed, check_crc};
@@ -14,8 +14,8 @@ use crate::wire::{Fields, Malformed, check_crc};
 pub(crate) const RECORD_BYTES: usize = 64;
 const BODY_BYTES: usize = RECORD_BYTES - 4;
 const MAGIC: [u8; 8] = *b"TLWIDX\x00\x01";
-/// A run's file number has this many bits, and its spread the rest of the field.
-const FILE_BITS: u32 = 48;
+/// A run's file number and its size have this many bits. Its spread and its savings fill their fields.
+const LOW_BITS: u32 = 48;
 
 pub(crate) fn index_path(dir: &Path, file: FileNumber) -> PathBuf {
     dir.join(index_name(file))
@@ -102,6 +102,7 @@ pub(crate) struct IndexedSegment {
     pub live_bytes: u64,
     pub live_runs: u32,
     pub lifetime: Lifetime,
+    pub saved_bytes: u64,
 }
 
 impl IndexedSegment {
@@ -114,7 +115,10 @@ impl IndexedSegment {
             Lifetime::Retained { age_bits, size_bits } => [3, age_bits, size_bits],
             Lifetime::Mixed | Lifetime::Dirty | Lifetime::Compacted => [0, 0, 0],
         };
-        push_record(out, &[wide.as_flattened(), narrow.as_flattened(), &lifetime]);
+        push_record(
+            out,
+            &[wide.as_flattened(), narrow.as_flattened(), &lifetime, &self.saved_bytes.to_le_bytes()],
+        );
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Result<IndexedSegment, Malformed> {
@@ -132,6 +136,7 @@ impl IndexedSegment {
                 [3, age_bits, size_bits] => Lifetime::Retained { age_bits, size_bits },
                 _ => Lifetime::Mixed,
             },
+            saved_bytes: fields.u64("segment saved_bytes")?,
         })
     }
 }
@@ -139,8 +144,9 @@ impl IndexedSegment {
 /// Appends a run or a page. The entries of a page are the records of its runs, counted from the file's start.
 pub(crate) fn push_run(out: &mut Vec<u8>, partition: PartitionId, run: &RunRef) {
     let times = [run.arrival_ms().unwrap_or(run.oldest_ms), run.max_timestamp_ms].map(i64::to_le_bytes);
-    let file = run.file.0 | u64::from(run.spread.0) << FILE_BITS;
-    let wide = [file, run.base_offset.0, run.end_offset.0, run.bytes].map(u64::to_le_bytes);
+    let file = run.file.0 | u64::from(run.spread.0) << LOW_BITS;
+    let bytes = run.bytes | u64::from(run.savings.0) << LOW_BITS;
+    let wide = [file, run.base_offset.0, run.end_offset.0, bytes].map(u64::to_le_bytes);
     let narrow = [partition.0, run.first_entry, run.entry_count].map(u32::to_le_bytes);
     push_record(out, &[wide.as_flattened(), times.as_flattened(), narrow.as_flattened()]);
 }
@@ -160,12 +166,13 @@ pub(crate) fn read_run(bytes: &[u8], kind: RunKind) -> Result<(PartitionId, RunR
     let run = RunRef {
         base_offset,
         end_offset,
-        file: FileNumber(file % (1 << FILE_BITS)),
+        file: FileNumber(file % (1 << LOW_BITS)),
         oldest_ms,
         max_timestamp_ms,
-        spread: Spread((file >> FILE_BITS) as u16),
+        spread: Spread((file >> LOW_BITS) as u16),
         late_s: 0,
-        bytes,
+        bytes: bytes % (1 << LOW_BITS),
+        savings: Savings((bytes >> LOW_BITS) as u16),
         first_entry,
         entry_count,
         kind,
@@ -209,9 +216,10 @@ mod tests {
             footer_crc: 5,
             live_runs: 6,
             lifetime: Lifetime::Retained { age_bits: 7, size_bits: 8 },
+            saved_bytes: 9,
         };
         let run = RunRef { oldest_ms: 5, first_entry: 8, entry_count: 9, ..RunRef::example(2..3, 1, 4, 6) };
-        let run = RunRef { spread: Spread(10), ..run };
+        let run = RunRef { spread: Spread(10), savings: Savings(11), ..run };
         let mut bytes = Vec::new();
         header.push(&mut bytes);
         segment.push(&mut bytes);
@@ -219,8 +227,8 @@ mod tests {
         let records = Vec::from_iter(bytes.chunks(RECORD_BYTES));
         let set = |record: &[u8], from| Vec::from_iter((from..BODY_BYTES).filter(|at| record[*at] != 0));
         assert_eq!((&records[0][..8], set(records[0], 8)), (&MAGIC[..], vec![8, 24, 32, 36, 40, 44]));
-        assert_eq!(set(records[1], 0), [0, 8, 16, 24, 32, 36, 40, 41, 42]);
-        assert_eq!(set(records[2], 0), [0, 6, 8, 16, 24, 32, 40, 48, 52, 56]);
+        assert_eq!(set(records[1], 0), [0, 8, 16, 24, 32, 36, 40, 41, 42, 43]);
+        assert_eq!(set(records[2], 0), [0, 6, 8, 16, 24, 30, 32, 40, 48, 52, 56]);
         assert_eq!(Header::read(records[0]), Ok(header));
         assert_eq!(IndexedSegment::read(records[1]), Ok(segment));
         assert_eq!(read_run(records[2], RunKind::Sealed), Ok((PartitionId(7), run)));

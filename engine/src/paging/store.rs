@@ -8,7 +8,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::manifest::{ManifestError, SegmentMeta};
 use crate::paging::format::{Header, IndexedSegment, RECORD_BYTES, index_path, push_run};
 use crate::paging::load::{PageError, STEP_RUNS, read_footers};
-use crate::record::Oldest;
+use crate::record::{Oldest, Savings};
 use crate::state::removal::IndexState;
 use crate::state::runs::{RunKind, RunRef};
 use crate::state::segments::{Queue, Segments};
@@ -125,12 +125,22 @@ async fn encode(
     }
     let (state, mut summary) = (core.state(), Vec::new());
     for &SegmentMeta { file, footer_crc, .. } in segments {
-        let Some(&SegmentState { created_ms, entries, lifetime, .. }) = state.segments.get(file) else {
+        let Some(&SegmentState { created_ms, entries, lifetime, saved_bytes, .. }) = state.segments.get(file)
+        else {
             unreachable!("a segment stays while it is taken")
         };
         let (live_bytes, live_runs) = live.get(&file).copied().unwrap_or_default();
-        IndexedSegment { file, footer_crc, created_ms, entries, live_bytes, live_runs, lifetime }
-            .push(&mut summary);
+        IndexedSegment {
+            file,
+            footer_crc,
+            created_ms,
+            entries,
+            live_bytes,
+            live_runs,
+            lifetime,
+            saved_bytes,
+        }
+        .push(&mut summary);
     }
     pages.iter().zip(&summaries).for_each(|((id, _), page)| push_run(&mut summary, *id, page));
     let (directory, shard, summary_crc) = (core.directory, core.shard, crc32c::crc32c(&summary));
@@ -156,7 +166,8 @@ fn summarize(index: FileNumber, first_entry: u32, runs: &[RunRef]) -> RunRef {
     runs.iter()
         .filter(|run| run.entry_count > 0)
         .for_each(|run| oldest.add(run.max_timestamp_ms, run.spread));
-    RunRef { spread: oldest.spread(page.max_timestamp_ms), ..page }
+    let savings = Savings::of(runs.iter().map(|run| run.savings.bytes()).sum());
+    RunRef { spread: oldest.spread(page.max_timestamp_ms), savings, ..page }
 }
 
 /// Runs that have changed since they were written stay in memory, as if their page had been loaded.

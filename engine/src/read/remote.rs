@@ -29,7 +29,7 @@ fn archived(state: &State, request: &FetchRequest) -> Option<RemoteRange> {
     let is_probed = request.remote.is_probe && partition.config.tiered && state.remote_log.is_none();
     (is_probed || missing_tier(state, request).is_some()).then(|| RemoteRange {
         range: Offset(0)..partition.log_start,
-        bytes: 0,
+        size: Default::default(),
         newest_ms: i64::MAX,
         by: archive.clone(),
     })

@@ -24,7 +24,8 @@ fn add_index(state: &mut State, loaded: &StoredManifest, index: &FoundIndex) {
         let meta = loaded.manifest.segments[&found.file].clone();
         let (entries, live_bytes, live_runs) = (found.entries, found.live_bytes, found.live_runs);
         let empty = SegmentState::new(meta, found.created_ms, found.lifetime, &[]);
-        let mut segment = SegmentState { entries, live_bytes, live_runs, index: Some(index.file), ..empty };
+        let (saved_bytes, index) = (found.saved_bytes, Some(index.file));
+        let mut segment = SegmentState { entries, live_bytes, live_runs, saved_bytes, index, ..empty };
         if live_runs < segment.meta.runs {
             segment.note_removal(i64::MIN, None);
         }

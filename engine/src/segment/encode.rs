@@ -95,6 +95,7 @@ mod tests {
             min_timestamp_ms: 0,
             max_timestamp_ms: 0,
             bytes: 8,
+            savings: Default::default(),
             records: 1,
             spread: Default::default(),
         };

@@ -9,7 +9,7 @@
 
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::SegmentKind;
-use crate::record::{Spread, TimeRange};
+use crate::record::{Savings, Spread, TimeRange};
 use crate::segment::entry::{ENTRY_BYTES, IndexEntry};
 use crate::wire::{Fields, Malformed, NEWEST_VERSION, check_crc};
 use thalweg_io::BLOCK;
@@ -27,7 +27,7 @@ const TRAILER_MAGIC: [u8; 8] = *b"TLWSEG\x00\x01";
 /// | 0..4   | `partition`     | partition id                                     |
 /// | 4..8   | `entry_count`   | entries of the run                               |
 /// | 8..12  | `first_entry`   | index of its first entry                         |
-/// | 12..14 | `flags`         | 1: compacted by key up to its end                |
+/// | 12..14 | `flags`         | 1: compacted by key up to its end; then `savings` |
 /// | 14..16 | `spread`        | back from `max_timestamp` to its oldest record   |
 /// | 16..24 | `base_offset`   | first offset the run covers                      |
 /// | 24..32 | `end_offset`    | offset after the last one it covers              |
@@ -55,13 +55,21 @@ pub struct Run {
     pub max_timestamp_ms: i64,
     /// How much older than that a record may be.
     pub spread: Spread,
-    /// Bytes of its batches.
+    /// Bytes of its batches, as they are stored.
     pub bytes: u64,
+    /// How many more they take once they are unpacked.
+    pub savings: Savings,
     /// Records in its batches.
     pub records: u64,
 }
 
 impl Run {
+    /// Bytes of its batches once they are unpacked, within 0.1%.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.savings.bytes())
+    }
+
     /// Whether it may have a record of these times.
     #[must_use]
     pub fn may_overlap(&self, times: TimeRange) -> bool {
@@ -95,7 +103,7 @@ impl Run {
         out.extend_from_slice(&self.partition.0.to_le_bytes());
         out.extend_from_slice(&self.entry_count.to_le_bytes());
         out.extend_from_slice(&self.first_entry.to_le_bytes());
-        out.extend_from_slice(&u16::from(self.compacted).to_le_bytes());
+        out.extend_from_slice(&(u16::from(self.compacted) | self.savings.0 << 1).to_le_bytes());
         out.extend_from_slice(&self.spread.0.to_le_bytes());
         out.extend_from_slice(&self.base_offset.0.to_le_bytes());
         out.extend_from_slice(&self.end_offset.0.to_le_bytes());
@@ -106,15 +114,15 @@ impl Run {
     }
 
     fn read(fields: &mut Fields<'_>) -> Result<Run, Malformed> {
+        let partition = PartitionId(fields.u32("run partition")?);
+        let (entry_count, first_entry) = (fields.u32("run entry_count")?, fields.u32("run first_entry")?);
+        let flags = fields.u16("run flags")?;
         let run = Run {
-            partition: PartitionId(fields.u32("run partition")?),
-            entry_count: fields.u32("run entry_count")?,
-            first_entry: fields.u32("run first_entry")?,
-            compacted: match fields.u16("run flags")? {
-                0 => false,
-                1 => true,
-                flags => return Err(Malformed::Impossible { field: "run flags", value: u64::from(flags) }),
-            },
+            partition,
+            entry_count,
+            first_entry,
+            compacted: flags & 1 == 1,
+            savings: Savings(flags >> 1),
             spread: Spread(fields.u16("run spread")?),
             base_offset: Offset(fields.u64("run base_offset")?),
             end_offset: Offset(fields.u64("run end_offset")?),
@@ -397,6 +405,7 @@ pub(super) mod tests {
             spread: Spread(9),
             max_timestamp_ms: 5,
             bytes: 2000,
+            savings: Savings::of(1 << 40),
             records: 20,
         };
         let footer = Footer {

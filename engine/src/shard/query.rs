@@ -158,6 +158,7 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
     let state = state.borrow();
     let partition = state.partitions.get(id)?;
     let stored = state.remote_ranges.get(&id);
+    let (size, store_size) = (partition.size(), stored.map(|it| it.size).unwrap_or_default());
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
@@ -166,9 +167,11 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
         local_start: partition.log_start,
         flushed: partition.flushed,
         log_end: partition.log_end,
-        bytes: partition.bytes(),
+        bytes: size.bytes,
+        unpacked_bytes: size.unpacked_bytes,
         store_end: stored.map(|it| it.range.end).filter(|end| *end > Offset(0)),
-        store_bytes: stored.map_or(0, |it| it.bytes),
+        store_bytes: store_size.bytes,
+        store_unpacked_bytes: store_size.unpacked_bytes,
         segments: partition.runs.count(),
         merged: partition.runs.merged(),
         tombstones_end: partition.tombstones_end,

@@ -1,6 +1,6 @@
 //! The partitions of one shard, in memory.
 //!
-//! An idle partition costs its entry in the table, its name, and 64 bytes for each of its runs
+//! An idle partition costs its entry in the table, its name, and 72 bytes for each of its runs
 //! in memory. `docs/internals/memory.md` gives the numbers, and a test checks them.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -13,9 +13,9 @@ use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
 use crate::record::cut::Expected;
-use crate::record::{Spread, TimeRange};
+use crate::record::{Size, Spread, TimeRange};
 use crate::state::replica::ReplicaState;
-use crate::state::runs::{RunRef, Runs};
+use crate::state::runs::Runs;
 use crate::state::tail_times::TailTimes;
 use crate::wal::group::Placed;
 
@@ -26,6 +26,7 @@ pub(crate) struct TailEntry {
     pub position: WalPosition,
     pub max_timestamp_ms: i64,
     pub spread: Spread,
+    /// Its offsets. A truncation inside a unit leaves fewer than its header has.
     pub span: u32,
     pub len: u32,
     /// The bytes that a reader gets for it. It exceeds `len` exactly if the batch is a compressed unit.
@@ -57,7 +58,7 @@ impl TailEntry {
     }
 
     pub(crate) fn expected(&self) -> Expected {
-        Expected { base: self.base_offset, end: self.end_offset(), batches: 1 }
+        Expected { base: self.base_offset, end: self.end_offset(), batches: 1, may_end_later: self.is_unit() }
     }
 
     pub(crate) fn end_offset(&self) -> Offset {
@@ -211,19 +212,29 @@ impl Partition {
         debug_assert!(self.runs.windows(2).all(|pair| pair[0].end_offset <= pair[1].base_offset));
     }
 
-    /// Estimates the bytes of records from `from` on, assuming that each run has a uniform density.
-    pub(crate) fn bytes_from(&self, from: Offset) -> u64 {
-        let of_run = |run: &RunRef| run.bytes - run.bytes_before(from);
-        let runs = self.runs.iter().rev().take_while(|run| run.end_offset > from).map(of_run);
-        let unsealed = |entry: &&TailEntry| entry.end_offset() > from && !self.is_sealed(entry);
-        runs.sum::<u64>()
-            + self.tail.iter().rev().take_while(unsealed).map(|entry| u64::from(entry.len)).sum::<u64>()
+    /// Estimates the size of the records from `from` on, assuming that each run has a uniform density.
+    pub(crate) fn size_from(&self, from: Offset) -> Size {
+        let mut size = self.unsealed_size(from);
+        for run in self.runs.iter().rev().take_while(|run| run.end_offset > from) {
+            size.bytes += run.bytes - run.bytes_before(from);
+            size.unpacked_bytes += run.unpacked_bytes() - run.share_before(run.unpacked_bytes(), from);
+        }
+        size
     }
 
-    /// Bytes of records in segments and in the WAL.
-    pub(crate) fn bytes(&self) -> u64 {
-        let tail = self.tail.iter().filter(|entry| !self.is_sealed(entry));
-        self.runs.bytes() + tail.map(|entry| u64::from(entry.len)).sum::<u64>()
+    /// The size of the records in segments and in the WAL.
+    pub(crate) fn size(&self) -> Size {
+        let Size { bytes, unpacked_bytes } = self.unsealed_size(Offset(0));
+        Size { bytes: self.runs.bytes() + bytes, unpacked_bytes: self.runs.unpacked_bytes() + unpacked_bytes }
+    }
+
+    fn unsealed_size(&self, from: Offset) -> Size {
+        let (from, mut size) = (from.max(self.sealed_end()), Size::default());
+        for entry in self.tail.iter().rev().take_while(|entry| entry.end_offset() > from) {
+            size.bytes += u64::from(entry.len);
+            size.unpacked_bytes += u64::from(entry.unpacked_len);
+        }
+        size
     }
 }
 

@@ -6,6 +6,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::manifest::{Change, SegmentKind, TieredPrefix};
 use crate::planted::{Planted, planted};
+use crate::record::Size;
 use crate::state::State;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
@@ -138,7 +139,7 @@ impl State {
     pub(crate) fn untiered(&self, id: PartitionId, partition: &Partition) -> Option<UploadBacklog> {
         let kept_to = self.remote_ranges.get(&id).map_or(Offset(0), |kept| kept.range.end);
         let (from, to) = (kept_to.max(partition.log_start), partition.high_watermark());
-        let (name, bytes) = (&partition.name, || partition.bytes_from(from));
-        (from < to).then(|| UploadBacklog { partition: id, name: name.clone(), from, to, bytes: bytes() })
+        let Size { bytes, unpacked_bytes } = (from < to).then(|| partition.size_from(from))?;
+        Some(UploadBacklog { partition: id, name: partition.name.clone(), from, to, bytes, unpacked_bytes })
     }
 }

@@ -4,7 +4,7 @@ use std::ops::{Deref, Range};
 
 use crate::ids::{FileNumber, Offset};
 use crate::manifest::SegmentKind;
-use crate::record::{Oldest, Spread, TimeRange};
+use crate::record::{Oldest, Savings, Spread, TimeRange};
 use crate::segment::{Run, RunIndex};
 
 /// What a [`RunRef`] refers to.
@@ -34,12 +34,13 @@ pub(crate) struct RunRef {
     /// Time from `max_timestamp_ms` to the latest arrival, rounded up to seconds to fit in the padding.
     pub late_s: u32,
     pub bytes: u64,
+    pub savings: Savings,
     pub first_entry: u32,
     pub entry_count: u32,
     pub kind: RunKind,
 }
 
-const _: () = assert!(size_of::<RunRef>() == 64);
+const _: () = assert!(size_of::<RunRef>() == 72);
 
 impl RunRef {
     /// `kind` and `created_ms` are those of the run's segment.
@@ -55,6 +56,7 @@ impl RunRef {
             spread: oldest.spread(run.newest_ms(created_ms)),
             late_s: 0,
             bytes: run.bytes,
+            savings: run.savings,
             first_entry: run.first_entry,
             entry_count: run.entry_count,
             kind: RunKind::Sealed,
@@ -90,6 +92,7 @@ impl RunRef {
             spread: Spread::UNKNOWN,
             late_s: 0,
             bytes,
+            savings: Savings::default(),
             first_entry: 0,
             entry_count: 1,
             kind: RunKind::Sealed,
@@ -105,15 +108,24 @@ impl RunRef {
         times.may_overlap(self.max_timestamp_ms, self.spread)
     }
 
+    pub(crate) fn unpacked_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.savings.bytes())
+    }
+
     pub(crate) fn is_page(&self) -> bool {
         self.kind == RunKind::Page
     }
 
     /// Estimates the run's bytes before `offset`, assuming a uniform density.
     pub(crate) fn bytes_before(&self, offset: Offset) -> u64 {
+        self.share_before(self.bytes, offset)
+    }
+
+    /// The part of `bytes` that falls on the run's offsets before `offset`.
+    pub(crate) fn share_before(&self, bytes: u64, offset: Offset) -> u64 {
         let all = self.end_offset.0.saturating_sub(self.base_offset.0);
         let part = offset.0.saturating_sub(self.base_offset.0).min(all);
-        (u128::from(self.bytes) * u128::from(part) / u128::from(all.max(1))) as u64
+        (u128::from(bytes) * u128::from(part) / u128::from(all.max(1))) as u64
     }
 
     fn count(&self) -> u64 {
@@ -126,6 +138,7 @@ impl RunRef {
 pub(crate) struct Runs {
     list: Vec<RunRef>,
     bytes: u64,
+    saved_bytes: u64,
     count: u64,
     merged: Option<FileNumber>,
 }
@@ -149,6 +162,10 @@ impl FromIterator<RunRef> for Runs {
 impl Runs {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(crate) fn unpacked_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.saved_bytes)
     }
 
     /// The number of runs, including those in pages.
@@ -199,9 +216,11 @@ impl Runs {
         // Sizes come from the disk, and may be absurd.
         for run in old {
             (self.bytes, self.count) = (self.bytes.wrapping_sub(run.bytes), self.count - run.count());
+            self.saved_bytes = self.saved_bytes.wrapping_sub(run.savings.bytes());
         }
         for run in new {
             (self.bytes, self.count) = (self.bytes.wrapping_add(run.bytes), self.count + run.count());
+            self.saved_bytes = self.saved_bytes.wrapping_add(run.savings.bytes());
         }
         let newest =
             |runs: &[RunRef]| runs.iter().filter(|run| run.kind == RunKind::Merged).map(|run| run.file).max();

@@ -52,6 +52,8 @@ pub(crate) struct SegmentState {
     pub created_ms: i64,
     /// Entries of its index.
     pub entries: u64,
+    /// The bytes that compression saves in all its runs, live or not.
+    pub saved_bytes: u64,
     pub lifetime: Lifetime,
     /// Bytes of runs that partitions still refer to.
     pub live_bytes: u64,
@@ -92,6 +94,7 @@ impl SegmentState {
             meta,
             created_ms,
             entries: runs.iter().map(|run| u64::from(run.entry_count)).sum(),
+            saved_bytes: runs.iter().fold(0, |sum, run| sum.saturating_add(run.savings.bytes())),
             lifetime,
             live_bytes: runs.iter().fold(0, |sum, run| sum.saturating_add(run.bytes)),
             live_runs: runs.len() as u32,
@@ -159,7 +162,10 @@ impl SegmentState {
     /// An upper bound on the size of its rewritten copy, including index and padding.
     pub(crate) fn copy_bytes(&self) -> u64 {
         let index = u64::from(self.live_runs) * (RUN_BYTES + ENTRY_BYTES) as u64 + self.kept_bytes() / 1024;
-        self.kept_bytes().saturating_add(index + 2 * BLOCK as u64)
+        // An entry covers a fixed number of unpacked bytes. If that were left out, the index of records that
+        // shrink very well would count as waste, which no number of rewrites could free.
+        let for_units = (self.saved_bytes / 1024).min(self.entries.saturating_mul(ENTRY_BYTES as u64));
+        self.kept_bytes().saturating_add(index + for_units + 2 * BLOCK as u64)
     }
 
     /// A lower bound on the space that a rewrite frees.

@@ -45,7 +45,7 @@ pub(crate) fn show(global: &Global, info: &PartitionInfo) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn lines(info: &PartitionInfo) -> [(&'static str, String); 9] {
+fn lines(info: &PartitionInfo) -> [(&'static str, String); 11] {
     let config = &info.config;
     let tombstones = || format!("yes, tombstones for {}", duration(config.tombstone_age_ms));
     let counted = if config.expire_by_timestamp { ", by timestamp" } else { "" };
@@ -55,20 +55,23 @@ fn lines(info: &PartitionInfo) -> [(&'static str, String); 9] {
         ("log start", info.log_start.to_string()),
         ("flushed end", info.flushed.to_string()),
         ("bytes", size(info.bytes)),
+        ("unpacked bytes", size(info.unpacked_bytes)),
         ("segments", info.segments.to_string()),
         ("retention age", config.retention.age_max_ms.map_or("none".to_owned(), duration) + counted),
         ("retention bytes", config.retention.bytes_max.map_or("none".to_owned(), size)),
         ("compact", if config.compact { tombstones() } else { "no".to_owned() }),
+        ("compress", if config.compress { "yes" } else { "no" }.to_owned()),
     ]
 }
 
-fn store_lines(info: &PartitionInfo) -> Option<[(&'static str, String); 5]> {
+fn store_lines(info: &PartitionInfo) -> Option<[(&'static str, String); 6]> {
     let retention = info.config.store_retention;
     (info.config.tiered || info.store_end.is_some()).then(|| {
         [
             ("disk start", info.local_start.to_string()),
             ("uploaded end", info.store_end.map_or("none".to_owned(), |end| end.to_string())),
             ("bytes in store", size(info.store_bytes)),
+            ("store unpacked", size(info.store_unpacked_bytes)),
             ("store max age", retention.age_max_ms.map_or("none".to_owned(), duration)),
             ("store max bytes", retention.bytes_max.map_or("none".to_owned(), size)),
         ]

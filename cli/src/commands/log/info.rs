@@ -17,9 +17,11 @@ pub(crate) struct JsonPartition<'a> {
     flushed: Offset,
     log_end: Offset,
     bytes: u64,
+    unpacked_bytes: u64,
     segments: u64,
     store_end: Option<Offset>,
     store_bytes: u64,
+    store_unpacked_bytes: u64,
 }
 
 impl<'a> From<&'a PartitionInfo> for JsonPartition<'a> {
@@ -34,9 +36,11 @@ impl<'a> From<&'a PartitionInfo> for JsonPartition<'a> {
             flushed: *flushed,
             log_end: *log_end,
             bytes: info.bytes,
+            unpacked_bytes: info.unpacked_bytes,
             segments: info.segments,
             store_end: info.store_end,
             store_bytes: info.store_bytes,
+            store_unpacked_bytes: info.store_unpacked_bytes,
         }
     }
 }

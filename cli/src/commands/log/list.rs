@@ -26,7 +26,7 @@ pub(crate) fn run(global: &Global, args: &ArchiveArgs) -> anyhow::Result<ExitCod
         remark(format_args!("no partitions yet; create one with `thalweg log create NAME`"));
     } else {
         let rows: Vec<_> = found.iter().map(if archive.is_some() { stored_row } else { row }).collect();
-        let heads = ["NAME", "ID", "LOG START", "FLUSHED END", "BYTES", "SEGMENTS", "KEEPS"];
+        let heads = ["NAME", "ID", "LOG START", "FLUSHED END", "BYTES", "UNPACKED", "SEGMENTS", "KEEPS"];
         table(&mut out, heads, &rows)?;
     }
     out.flush()?;
@@ -34,20 +34,21 @@ pub(crate) fn run(global: &Global, args: &ArchiveArgs) -> anyhow::Result<ExitCod
 }
 
 /// An archive has no disk, so it shows the bytes and the retention of the store.
-fn stored_row(info: &PartitionInfo) -> [String; 7] {
+fn stored_row(info: &PartitionInfo) -> [String; 8] {
     let mut stored = info.clone();
-    stored.bytes = info.store_bytes;
+    (stored.bytes, stored.unpacked_bytes) = (info.store_bytes, info.store_unpacked_bytes);
     stored.config.retention = info.config.store_retention;
     row(&stored)
 }
 
-fn row(info: &PartitionInfo) -> [String; 7] {
+fn row(info: &PartitionInfo) -> [String; 8] {
     [
         info.name.clone(),
         info.id.to_string(),
         info.log_start.to_string(),
         info.flushed.to_string(),
         size(info.bytes),
+        size(info.unpacked_bytes),
         info.segments.to_string(),
         keeps(&info.config),
     ]
