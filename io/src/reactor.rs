@@ -51,6 +51,8 @@ struct Inner {
     next_timer: Cell<u64>,
     /// `None` after `shutdown`, which breaks the reference cycle between the reactor and its tasks.
     tasks: RefCell<Option<Rc<LocalExecutor<'static>>>>,
+    /// Whether a task has asked for the present call of `run_tasks` to end.
+    is_turn_over: Cell<bool>,
     /// The payload of the first panic in a task.
     panic: RefCell<Option<Box<dyn Any + Send>>>,
 }
@@ -111,6 +113,7 @@ impl<B: Backend> Reactor<B> {
                 timers: RefCell::new(BTreeMap::new()),
                 next_timer: Cell::new(0),
                 tasks: RefCell::new(Some(Rc::new(LocalExecutor::new()))),
+                is_turn_over: Cell::new(false),
                 panic: RefCell::new(None),
             }),
             backend: PhantomData,
@@ -251,7 +254,8 @@ impl<B: Backend> Reactor<B> {
     /// Resumes the panic of a task, so that a failed task is not mistaken for a waiting one.
     pub fn run_tasks(&self, steps: usize) -> usize {
         let Some(tasks) = self.inner.tasks.borrow().clone() else { return 0 };
-        let taken = (0..steps).take_while(|_| tasks.try_tick()).count();
+        self.inner.is_turn_over.set(false);
+        let taken = (0..steps).take_while(|_| !self.inner.is_turn_over.get() && tasks.try_tick()).count();
         if let Some(panic) = self.inner.panic.take() {
             resume_unwind(panic);
         }
@@ -355,7 +359,14 @@ impl<B: Backend> Reactor<B> {
         Sleep { reactor: self.clone(), at: self.now().plus_us(micros), id }
     }
 
-    /// Lets the shard turn once before the caller goes on.
+    /// As [`yield_now`](Self::yield_now), but no task takes another step in this turn. Call it between steps
+    /// that take tens of microseconds, so that a commit waits for at most one of them.
+    pub async fn yield_turn(&self) {
+        self.inner.is_turn_over.set(true);
+        self.yield_now().await;
+    }
+
+    /// Ends the caller's step. A turn of the shard runs a few steps.
     pub async fn yield_now(&self) {
         let mut yielded = false;
         std::future::poll_fn(|context| {

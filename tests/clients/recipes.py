@@ -21,6 +21,7 @@ from pathlib import Path
 import polars
 import thalweg
 from bucket import minio
+from harness.files import unpacked
 from harness.runner import Suite, options, run_suites, workspace
 from harness.store_proxy import ERROR, StoreProxy
 from rig import spawn, until
@@ -143,7 +144,7 @@ def found_in(folder, pattern):
     for root, _, names in os.walk(folder):
         for path in (Path(root, name) for name in names):
             try:
-                found.update(pattern.findall(path.read_bytes()), pattern.findall(bytes(path)))
+                found.update(pattern.findall(unpacked(path)), pattern.findall(bytes(path)))
             except FileNotFoundError:
                 continue
     return {it.decode() for it in found}

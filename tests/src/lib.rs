@@ -11,6 +11,7 @@ pub mod simulated;
 mod skip;
 pub mod specimen;
 mod truth;
+mod unpacked;
 mod wrong;
 
 pub use host::{Host, HostExt, Row, block_on, row};
@@ -23,4 +24,5 @@ pub use hosts::tokio_uring::TokioUring;
 pub use hosts::{Directory, small};
 pub use skip::not_run;
 pub use truth::{Found, Sent, Truth, in_order, is_as};
+pub use unpacked::unpacked;
 pub use wrong::Wrong;

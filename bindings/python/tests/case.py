@@ -1,5 +1,6 @@
 """What the tests share."""
 
+import importlib
 import logging
 import os
 import re
@@ -23,6 +24,12 @@ def guide(heading):
     """The program under a heading of the guide."""
     text = (CRATE / "../../docs/embed/python.md").read_text()
     return re.search(f"# {heading}\n.*?```python\n(.*?)```", text, re.S)[1]
+
+
+def unpacked(path):
+    """A file's bytes, followed by the contents of its compressed units."""
+    sys.path.append(str(CRATE / "../../tests/golden"))
+    return importlib.import_module("units").unpacked(path.read_bytes())
 
 
 def values(reader):

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import thalweg
-from case import Case, guide, values
+from case import Case, guide, unpacked, values
 
 
 def stored(directory):
@@ -142,8 +142,11 @@ class Engine(Case):
         events = self.open()
         log = events.log
         # Without the lag, the log would compact what the first erasure seals.
-        events.configure({"compact": True, "compact_lag_ms": 86_400_000})
-        events.append(thalweg.NewRecord("paris", key="alice"), thalweg.NewRecord("rome", key="bob"))
+        events.configure({"compact": True, "compact_lag_ms": 86_400_000, "compress": True})
+        paris, rome = b"paris" * 1000, b"rome" * 1000
+        events.append(thalweg.NewRecord(paris, key="alice"), thalweg.NewRecord(rome, key="bob"))
+        size = events.describe_size()
+        self.assertTrue(size.bytes == events.describe().bytes < 1000 and size.unpacked_bytes > 9000, size)
         events.append(thalweg.NewRecord(None, key="alice"))
         account = log.partition("account/alice", create=True)
         account.append("opened")
@@ -154,15 +157,15 @@ class Engine(Case):
             for path in self.data.rglob("*"):
                 # The open log may be renaming a spare WAL file.
                 with contextlib.suppress(FileNotFoundError):
-                    if path.is_file() and text in path.read_bytes():
+                    if path.is_file() and text in unpacked(path):
                         return True
             return False
 
         self.assertIn("uncompacted", log.erase().remains)
-        self.assertEqual([holds(b"account/alice"), holds(b"paris")], [False, True])
+        self.assertEqual([holds(b"account/alice"), holds(paris)], [False, True])
         erased = asyncio.run(log.erase_async(compact=True))
         self.assertEqual(erased.remains, ["backups", "readers", "freed_blocks"])
-        self.assertEqual([holds(b"alice"), holds(b"rome")], [False, True])
+        self.assertEqual([holds(b"alice"), holds(b"paris"), holds(rome)], [False, False, True])
         log.close()
         self.assertRaises(thalweg.ClosedError, log.erase)
 

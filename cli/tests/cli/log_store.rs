@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use crate::home::{Home, Ran};
+use crate::unpacked::unpacked;
 
 fn without_settings(home: &Home, args: &str) -> Ran {
     let mut command = home.command(args.split(' '));
@@ -76,12 +77,19 @@ fn erase_clears_the_files_and_the_store() {
     fn holds(path: &std::path::Path, text: &str) -> bool {
         match std::fs::read_dir(path) {
             Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),
-            Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains(text),
+            Err(_) => String::from_utf8_lossy(&unpacked(&std::fs::read(path).unwrap())).contains(text),
         }
     }
     let home = tiered();
-    home.run("log create alice --tiered").quiet();
-    home.run("log append alice by-alice").quiet();
+    home.run("log create alice --tiered --compress").quiet();
+    home.run(&format!("log append alice {}", "by-alice".repeat(1000))).quiet();
+    let info = home.run("log describe alice --json").json().remove(0);
+    for (stored, unpacked) in [("bytes", "unpacked_bytes"), ("store_bytes", "store_unpacked_bytes")] {
+        assert!(info[stored].as_u64() < Some(1000) && info[unpacked].as_u64() > Some(8000), "{info}");
+    }
+    assert!(home.run("log describe alice").text().contains("unpacked bytes   7.9 KiB\n"));
+    assert!(home.run("verify").text().contains("KiB unpacked\n"));
+    assert!(["data", "bucket"].iter().all(|folder| holds(&home.path(folder), "by-aliceby-aliceby-alice")));
     home.run("log read alice --subscription billing").succeeds();
     home.run("log delete alice --yes").quiet();
     let has_alice = || ["data", "bucket"].map(|folder| holds(&home.path(folder), "alice"));

@@ -46,6 +46,8 @@ mod this_host;
 mod tier;
 mod topic_records;
 mod txn;
+#[path = "../../../tests/src/unpacked.rs"]
+mod unpacked;
 mod values;
 mod version;
 mod wire;

@@ -16,7 +16,7 @@ use crate::paging::format::index_number;
 use crate::recovery::leftovers::is_temporary;
 use crate::recovery::quarantine::{Kind, Quarantine};
 use crate::scheduler::Scheduler;
-use crate::segment::{SegmentIdentity, SegmentWriter};
+use crate::segment::{Repacker, SegmentIdentity, SegmentWriter};
 use crate::wal::life::{Life, read_file};
 
 /// A run to be written: a gap in a partition's offsets, and the batches salvaged for it.
@@ -155,11 +155,20 @@ async fn write_patches(
 ) -> io::Result<SegmentMeta> {
     let scheduler = Scheduler::offline(reactor.clone());
     let mut writer = SegmentWriter::create(&scheduler, path, identity).await?;
+    // A repair compresses only what was compressed.
+    let mut repacker = Repacker::new(&scheduler, true);
     for patch in patches {
         writer.begin_run(patch.partition, patch.base);
-        for saved in &patch.batches {
-            writer.add(&saved.header, saved.bytes()).await?;
+        for kept in patch.batches.chunk_by(Saved::is_stored_with) {
+            let (header, stored) = kept[0].stored();
+            if kept.iter().map(|it| it.header.len).sum::<u32>() == header.unpacked_len() {
+                repacker.add(&mut writer, &header, stored).await?;
+            } else {
+                let is_kept = |base| kept.binary_search_by_key(&base, |it| it.header.base_offset).is_ok();
+                repacker.add_some(&mut writer, &header, stored, is_kept).await?;
+            }
         }
+        repacker.flush(&mut writer).await?;
         // Not marked as compacted: salvaged batches may still hold several values for a key.
         writer.end_run(patch.end, false);
     }

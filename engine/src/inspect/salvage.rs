@@ -8,7 +8,7 @@ use thalweg_io::BLOCK;
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::remains::Remains;
 use crate::inspect::replicas::RepairedReplicas;
-use crate::inspect::segments::{Range, entries, walk_entry};
+use crate::inspect::segments::{Depth, Range, entries, walk_entry};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch, unpack};
 use crate::segment::Footer;
 use crate::wal::group::{GroupHeader, check_batches};
@@ -20,17 +20,25 @@ pub(super) struct Pool {
     batches: BTreeMap<PartitionId, BTreeMap<Offset, Saved>>,
 }
 
-/// An intact batch, and the contents of the file that holds it.
+/// An intact batch, and where it is stored. A batch of a unit stays compressed until it is written.
 #[derive(Clone)]
 pub(super) struct Saved {
     pub header: BatchHeader,
+    /// The contents of the file that holds it.
     bytes: Rc<[u8]>,
+    /// The position of the batch, or of its unit.
     at: usize,
 }
 
 impl Saved {
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes[self.at..self.at + self.header.len as usize]
+    /// The batch or unit that holds it.
+    pub(super) fn stored(&self) -> (BatchHeader, &[u8]) {
+        let header = BatchHeader::read(&self.bytes[self.at..]).expect("it was verified");
+        (header, &self.bytes[self.at..self.at + header.len as usize])
+    }
+
+    pub(super) fn is_stored_with(&self, other: &Saved) -> bool {
+        Rc::ptr_eq(&self.bytes, &other.bytes) && self.at == other.at
     }
 }
 
@@ -40,15 +48,15 @@ impl Pool {
             return;
         }
         let known = self.batches.entry(header.partition).or_default();
-        if !header.is_unit() {
+        let mut add = |header: BatchHeader| {
             known.entry(header.base_offset).or_insert(Saved { header, bytes: bytes.clone(), at });
-            return;
+        };
+        if !header.is_unit() {
+            return add(header);
         }
         // A truncation may have cut the unit, and another copy of its batches may be packed differently.
-        for batch in unpack(&header, &bytes[at..at + header.len as usize]).unwrap_or_default() {
-            let saved = || Saved { header: *batch.header(), bytes: batch.bytes().into(), at: 0 };
-            known.entry(batch.base_offset()).or_insert_with(saved);
-        }
+        let batches = unpack(&header, &bytes[at..at + header.len as usize]).unwrap_or_default();
+        batches.iter().for_each(|batch| add(*batch.header()));
     }
 
     /// Adds the batches of `other` that this pool lacks.
@@ -136,7 +144,7 @@ impl Pool {
                 let start = usize::try_from(entry.position).unwrap_or(usize::MAX).min(bytes.len());
                 let end = start.saturating_add(entry.bytes as usize).min(bytes.len());
                 let mut whole = |at: usize, header: &BatchHeader| self.add(*header, &bytes, start + at);
-                if !walk_entry(&bytes[start..end], run, entry, &mut whole).is_empty() {
+                if !walk_entry(&bytes[start..end], run, entry, Depth::Unpacked, &mut whole).is_empty() {
                     accounted.push((run.partition, next, entry.base_offset));
                     next = entry.end_offset;
                 }

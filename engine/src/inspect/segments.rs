@@ -20,7 +20,7 @@ pub(super) struct Examined {
     pub trailer: Option<Trailer>,
     /// The segment's index, if it is intact.
     pub footer: Option<Footer>,
-    /// The number of intact batches.
+    /// The number of intact batches, in which a unit counts once.
     pub batches: u64,
     /// Every corruption that could be located.
     pub flaws: Vec<ReadFault>,
@@ -45,7 +45,7 @@ pub(super) async fn examine(
     let is_removed = &|id, end| named.is_some_and(|(_, manifest)| manifest.is_removed(id, end));
     let (scheduler, meta) = (&Scheduler::offline(reactor.clone()), named.map(|(meta, _)| meta));
     let examiner =
-        Examiner { scheduler, class: Class::Maintenance, place, is_removed, depth: Depth::Records };
+        Examiner { scheduler, class: Class::Maintenance, place, is_removed, depth: Depth::Unpacked };
     // Use minimal read-ahead, so that a bad sector fails as few entries as possible.
     let first = examiner.examine(meta, file, len, false).await;
     if first.flaws.is_empty() {
@@ -61,7 +61,10 @@ pub(super) async fn examine(
 pub(crate) enum Depth {
     /// The trailer and the footer, which is all that opening reads.
     Index,
+    /// Also the checksum of each stored batch and unit.
     Records,
+    /// Also the batches inside the units.
+    Unpacked,
 }
 
 /// Checks the segments of one shard.
@@ -123,7 +126,7 @@ impl Examiner<'_> {
                 Ok(bytes) if is_removed && overlaps_hole(entry.position, &bytes) => {}
                 Ok(bytes) => {
                     let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
-                    let flaws = walk_entry(&bytes, run, entry, &mut whole);
+                    let flaws = walk_entry(&bytes, run, entry, self.depth, &mut whole);
                     examined.flaws.extend(flaws);
                 }
                 Err(error) => examined.flaws.push(error),
@@ -156,10 +159,12 @@ pub(super) fn entries<'a>(footer: &'a Footer, run: &Run) -> &'a [IndexEntry] {
 
 /// Calls `whole` with each intact batch of an entry and its position in the entry, and returns the errors.
 /// After a corrupt batch, continues at the end that its header gives, if an intact batch starts there.
+/// Otherwise it [searches](find_rest) for the entry's later batches.
 pub(super) fn walk_entry(
     bytes: &[u8],
     run: &Run,
     entry: &IndexEntry,
+    depth: Depth,
     whole: &mut dyn FnMut(usize, &BatchHeader),
 ) -> Vec<ReadFault> {
     let mut flaws = Vec::new();
@@ -170,7 +175,7 @@ pub(super) fn walk_entry(
         match check_batch(&bytes[at..]) {
             Ok(header) if header.partition == run.partition && header.base_offset >= next => {
                 let stored = &bytes[at..at + header.len as usize];
-                match header.is_unit().then(|| unpack(&header, stored)) {
+                match (header.is_unit() && depth == Depth::Unpacked).then(|| unpack(&header, stored)) {
                     Some(Err(error)) => flaws.push(flaw(at, error.to_string())),
                     _ => whole(at, &header),
                 }
@@ -185,12 +190,10 @@ pub(super) fn walk_entry(
             }
             Err(error) => {
                 flaws.push(flaw(at, error.to_string()));
-                let behind = BatchHeader::read(&bytes[at..]).map(|claims| at + claims.stride());
-                let Ok(behind) = behind else { break };
-                if behind < bytes.len() && check_batch(&bytes[behind..]).is_err() {
-                    break;
-                }
-                at = behind;
+                let claimed = BatchHeader::read(&bytes[at..]).ok().map(|claims| at + claims.stride());
+                let claimed =
+                    claimed.filter(|end| *end >= bytes.len() || check_batch(&bytes[*end..]).is_ok());
+                at = claimed.unwrap_or_else(|| find_rest(bytes, at, run, entry));
             }
         }
     }
@@ -198,6 +201,22 @@ pub(super) fn walk_entry(
         flaws.push(flaw(0, "the index entry does not match its batches".to_owned()));
     }
     flaws
+}
+
+/// The first position after `corrupt` from which intact batches lead exactly to the entry's last byte and
+/// offset, or else the entry's end. A copy of a batch inside a record does not pass that test by chance.
+fn find_rest(bytes: &[u8], corrupt: usize, run: &Run, entry: &IndexEntry) -> usize {
+    let is_rest = |start: &usize| {
+        let (mut at, mut next) = (*start, entry.base_offset);
+        while let Some(Ok(header)) = bytes.get(at..).map(check_batch)
+            && header.partition == run.partition
+            && header.base_offset >= next
+        {
+            (at, next) = (at + header.stride(), header.end_offset());
+        }
+        (at, next) == (bytes.len(), entry.end_offset)
+    };
+    (corrupt + 8..bytes.len()).step_by(8).find(is_rest).unwrap_or(bytes.len())
 }
 
 /// A partition, a start offset and an exclusive end offset.

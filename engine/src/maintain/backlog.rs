@@ -1,6 +1,6 @@
 //! Measures how far maintenance is behind, for [backpressure](crate::scheduler::backpressure).
 
-use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction, patience_ms};
+use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction, patience_ms, stored_bytes};
 use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
 use crate::state::failures::Job;
@@ -35,15 +35,16 @@ pub(super) async fn update_segment_backlog(core: &Core) {
         let (now_ms, patience_ms) = (core.reactor.wall_ms(), patience_ms(core));
         walk_partitions(core, |id, partition| {
             let state = core.state();
-            let Some((runs, due)) = due_compaction(&state, id, partition, now_ms, patience_ms) else {
+            let Some((runs, _)) = due_compaction(&state, id, partition, now_ms, patience_ms) else {
                 return;
             };
             let mut segments = runs.iter().filter_map(|run| state.segments.get(run.file));
             let may_start = state.segments.compaction_credit >= 0 && segments.all(|it| it.backoff.is_none());
-            let input = due.clean_bytes + due.dirty_bytes.min(NEW_BYTES_MAX);
-            count(due.dirty_bytes, may_start && space.has_room_for(input));
+            let (clean_bytes, dirty_bytes) = stored_bytes(&state, id, partition, runs);
+            let input = clean_bytes + dirty_bytes.min(NEW_BYTES_MAX);
+            count(dirty_bytes, may_start && space.has_room_for(input));
             // Compaction waits for dirty bytes on purpose, because it rewrites the clean ones each time.
-            tolerated += 2 * due.clean_bytes;
+            tolerated += 2 * clean_bytes;
         })
         .await;
     }

@@ -9,12 +9,12 @@ use crate::config::PartitionConfig;
 use crate::ids::Offset;
 use crate::maintain::MaintainError;
 use crate::maintain::compact::{Keep, Rule, compact_batch};
-use crate::maintain::input::{Windows, for_each_batch};
+use crate::maintain::input::{Stored, Windows, for_each_batch, for_each_stored};
 use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
 use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat, cut_before};
-use crate::segment::SegmentWriter;
+use crate::segment::{Repacker, SegmentWriter};
 use crate::state::grace::CompactionState;
 use crate::state::{Core, StateCell};
 
@@ -107,6 +107,7 @@ fn tombstone_horizon(reactor: &Reactor, state: &StateCell, stretch: &Stretch, en
 pub(super) async fn copy_stretch(
     core: &Rc<Core>,
     writer: &mut SegmentWriter<'_>,
+    repacker: &mut Repacker<'_>,
     stretch: &Stretch,
     from: Offset,
     compaction: Option<&Rule>,
@@ -120,59 +121,89 @@ pub(super) async fn copy_stretch(
     let piece = stretch.piece_bytes(&core.state().segments.sizes);
     let before = writer.bytes();
     writer.begin_run(stretch.partition, from);
+    repacker.begin_run(stretch.config.compress);
     for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
         if run.base_offset >= end {
             break;
         }
         let start = from.max(stretch.log_start);
-        for_each_batch(core, stretch.partition, run, start, windows, async |batch: BatchView| {
+        for_each_stored(core, stretch.partition, run, start, windows, async |mut stored: Stored| {
             if writer.bytes() - before >= piece {
-                end = end.min(batch.base_offset());
+                end = end.min(stored.header.base_offset);
             }
-            if batch.base_offset() >= end {
+            if stored.header.base_offset >= end {
                 return Ok(ControlFlow::Break(()));
             }
-            copy_batch(core, writer, stretch, &batch, compaction).await?;
+            stored.wanted.end = stored.wanted.end.min(end);
+            copy_stored(core, writer, repacker, stretch, &stored, compaction).await?;
             Ok(ControlFlow::Continue(()))
         })
         .await?;
     }
+    repacker.flush(writer).await?;
     // A run with an undecodable batch is not marked as compacted, so that it can be compacted later.
     writer.end_run(end, compaction.is_some_and(|rule| rule.unread_from.get() >= end));
     Ok((end < last.end_offset).then_some(end))
 }
 
-async fn copy_batch(
+async fn copy_stored(
     core: &Core,
     writer: &mut SegmentWriter<'_>,
+    repacker: &mut Repacker<'_>,
+    stretch: &Stretch,
+    stored: &Stored,
+    compaction: Option<&Rule>,
+) -> Result<(), MaintainError> {
+    let Stored { header, bytes, wanted, .. } = stored;
+    if planted(Planted::MergeLosesBatch) && header.base_offset.0 % 16 == 9 {
+        return Ok(());
+    }
+    if compaction.is_none() && wanted.start <= header.base_offset && header.end_offset() <= wanted.end {
+        return Ok(repacker.add(writer, header, bytes).await?);
+    }
+    let (batches, mut kept) = (stored.batches(&core.reactor).await?, Vec::new());
+    for batch in &batches {
+        kept.push(keep(core, stretch, batch, compaction)?);
+        yield_after(&core.reactor, batch).await;
+    }
+    let has_all = batches.iter().map(|it| it.header().len).sum::<u32>() == header.unpacked_len();
+    if has_all && kept.iter().all(|it| *it == Keep::Whole) {
+        return Ok(repacker.add(writer, header, bytes).await?);
+    }
+    for (batch, kept) in batches.iter().zip(&kept) {
+        match kept {
+            Keep::Whole | Keep::Unread(_) => {
+                repacker.add_part(writer, header, batch.header(), batch.bytes()).await?
+            }
+            Keep::Part(part, bytes) => repacker.add_part(writer, header, part, bytes).await?,
+            Keep::Nothing => {}
+        }
+    }
+    Ok(())
+}
+
+/// What remains of a batch after the trim and the compaction.
+fn keep(
+    core: &Core,
     stretch: &Stretch,
     batch: &BatchView,
     compaction: Option<&Rule>,
-) -> Result<(), MaintainError> {
-    if planted(Planted::MergeLosesBatch) && batch.base_offset().0 % 16 == 9 {
-        return Ok(());
-    }
+) -> Result<Keep, MaintainError> {
     // The replicas of a partition trim at different times, and must keep the same batches.
     let cut = if stretch.is_replica { None } else { cut_before(batch, stretch.log_start) };
-    let batch = cut.as_ref().unwrap_or(batch);
-    let Some(rule) = compaction else {
-        return Ok(writer.add(batch.header(), batch.bytes()).await?);
-    };
-    let format = core.config.opaque.as_ref().map(OpaqueFormat::records);
-    match compact_batch(batch, rule, format)? {
-        Keep::Whole => writer.add(batch.header(), batch.bytes()).await?,
-        Keep::Part(header, bytes) => writer.add(&header, &bytes).await?,
-        Keep::Nothing => {}
+    let (batch, format) =
+        (cut.as_ref().unwrap_or(batch), core.config.opaque.as_ref().map(OpaqueFormat::records));
+    Ok(match compaction.map_or(Ok(Keep::Whole), |rule| compact_batch(batch, rule, format))? {
+        Keep::Whole if cut.is_some() => Keep::Part(*batch.header(), batch.bytes().to_vec()),
         Keep::Unread(reason) => {
             // Report the batch only once: in later compactions it lies below `compacted_to`.
             if batch.base_offset() >= stretch.compacted_to {
                 report_unreadable(core, batch, &reason);
             }
-            writer.add(batch.header(), batch.bytes()).await?;
+            Keep::Whole
         }
-    }
-    yield_after(&core.reactor, batch).await;
-    Ok(())
+        kept => kept,
+    })
 }
 
 /// Yields to commits after an opaque batch, which may be compressed and slow to decode.

@@ -17,8 +17,8 @@ use crate::state::partitions::Partition;
 use crate::state::runs::{RunKind, RunRef};
 use crate::state::{Core, SegmentState, State};
 
-/// The most bytes of dirty runs that one compaction takes, unless the partition has more clean bytes than
-/// that. It also limits how much the compaction copies of other partitions.
+/// The most unpacked bytes of dirty runs that one compaction takes, unless the partition has more clean bytes
+/// than that. It also limits how much the compaction copies of other partitions.
 pub(super) const NEW_BYTES_MAX: u64 = 1 << 30;
 /// The same for a run that may be about to end, so that even a short one completes a step.
 const SHORT_RUN_NEW_BYTES_MAX: u64 = 32 << 20;
@@ -53,7 +53,20 @@ fn dirty_from(state: &State, id: PartitionId, partition: &Partition) -> Offset {
     state.compaction.get(&id).map_or(Offset(0), |it| it.searched_to).max(partition.compacted_to)
 }
 
-/// The clean and dirty bytes of `runs`, and the age of the dirty ones.
+/// The stored bytes of the clean and of the dirty ones among a partition's `runs`.
+pub(super) fn stored_bytes(
+    state: &State,
+    id: PartitionId,
+    partition: &Partition,
+    runs: &[RunRef],
+) -> (u64, u64) {
+    let from = dirty_from(state, id, partition);
+    let (clean, dirty) = runs.split_at(runs.partition_point(|run| run.end_offset <= from));
+    (bytes(clean), bytes(dirty))
+}
+
+/// The clean and dirty bytes of `runs`, and the age of the dirty ones. It counts unpacked bytes, because
+/// clean runs are often compressed better, and would otherwise be rewritten too often.
 fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) -> Backlog {
     let (clean, dirty) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
     let dirty_since_ms = |run: &RunRef| match run.kind {
@@ -66,8 +79,8 @@ fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) ->
         |since_ms| if is_ahead(since_ms, now_ms) { i64::MAX } else { now_ms.saturating_sub(since_ms) };
     let age_ms = dirty.first().and_then(dirty_since_ms).map_or(0, age_of);
     Backlog {
-        clean_bytes: bytes(clean),
-        dirty_bytes: bytes(dirty),
+        clean_bytes: clean.iter().map(RunRef::unpacked_bytes).sum(),
+        dirty_bytes: dirty.iter().map(RunRef::unpacked_bytes).sum(),
         dirty_age_ms: age_ms.try_into().unwrap_or(0),
     }
 }
@@ -84,7 +97,7 @@ fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &
     let Some(first) = new.first() else { return runs };
     let mut new_bytes = 0;
     let fits = |run: &&RunRef| {
-        new_bytes += run.bytes;
+        new_bytes += run.unpacked_bytes();
         new_bytes <= new_bytes_max && run.end_offset.0 - first.base_offset.0 <= KEYS_MAX as u64
     };
     &runs[..old.len() + new.iter().take_while(fits).count().max(1)]
@@ -237,6 +250,7 @@ impl Compaction {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::Savings;
 
     #[test]
     fn a_compaction_takes_what_was_compacted_and_a_part_of_what_is_new() {
@@ -247,6 +261,8 @@ mod tests {
         assert_eq!(taken(4, 39), 7);
         assert_eq!(taken(4, 0), 5, "one at least, however long");
         assert_eq!(taken(0, u64::MAX), 9);
+        let packed = Vec::from_iter(runs.iter().map(|run| RunRef { savings: Savings::of(9), ..*run }));
+        assert_eq!(taken_at_once(&packed, Offset(0), 39).len(), 2, "it counts unpacked bytes");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::replace;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use thalweg_io::{Reactor, View};
 
@@ -10,8 +10,8 @@ use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::MaintainError;
 use crate::maintain::layout::Stretch;
 use crate::planted::{Planted, planted};
-use crate::record::BatchView;
-use crate::record::cut::{Bounds, Piece, cut_expected};
+use crate::record::cut::{Piece, check_piece};
+use crate::record::{BatchHeader, BatchView, unpack};
 use crate::scheduler::Class;
 use crate::segment::{Blocks, IndexEntry, Pieces, ReadFault, SegmentReader, Trailer, WINDOW_BYTES, Window};
 use crate::state::Core;
@@ -83,14 +83,57 @@ fn holds_any(entry: &IndexEntry, from: Offset, end: Offset) -> bool {
     entry.end_offset > from && entry.base_offset < end
 }
 
+/// A verified batch or compressed unit of an input.
+pub(super) struct Stored {
+    pub header: BatchHeader,
+    pub bytes: View,
+    position: u64,
+    /// The offsets that are wanted. A unit may also have batches outside them.
+    pub wanted: Range<Offset>,
+}
+
+impl Stored {
+    /// Its batches that hold wanted offsets.
+    pub(super) async fn batches(&self, reactor: &Reactor) -> Result<Vec<BatchView>, ReadFault> {
+        if !self.header.is_unit() {
+            return Ok(vec![BatchView::checked(self.header, self.bytes.clone())]);
+        }
+        reactor.yield_turn().await;
+        let mut batches =
+            unpack(&self.header, &self.bytes).map_err(|it| ReadFault::data(self.position, it))?;
+        batches.retain(|it| it.end_offset() > self.wanted.start && it.base_offset() < self.wanted.end);
+        Ok(batches)
+    }
+}
+
 /// Passes the live batches of a run to `visit`, in order from offset `from`, until `visit` breaks.
 pub(super) async fn for_each_batch(
     core: &Core,
     partition: PartitionId,
     run: &RunRef,
     from: Offset,
-    Windows { stretches, inputs }: &mut Windows<'_>,
+    windows: &mut Windows<'_>,
     mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
+) -> Result<(), MaintainError> {
+    for_each_stored(core, partition, run, from, windows, async |stored: Stored| {
+        for batch in stored.batches(&core.reactor).await? {
+            if visit(batch).await?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+    .await
+}
+
+/// As [`for_each_batch`], without unpacking the units.
+pub(super) async fn for_each_stored(
+    core: &Core,
+    partition: PartitionId,
+    run: &RunRef,
+    from: Offset,
+    Windows { stretches, inputs }: &mut Windows<'_>,
+    mut visit: impl AsyncFnMut(Stored) -> Result<ControlFlow<()>, MaintainError>,
 ) -> Result<(), MaintainError> {
     let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
     let in_partition = |source| failed(Some(partition), source);
@@ -107,21 +150,24 @@ pub(super) async fn for_each_batch(
     let entries = reader.run_entries(&mut windows.index, WINDOW_BYTES, open.trailer(), &run.index()).await;
     let entries = entries.map_err(in_partition)?;
     let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
-    let bounds = Bounds { partition, from, end };
     for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| holds_any(entry, from, end)) {
         let bytes = windows.bytes(&reader, &entries[at..]).await;
         let piece = Piece { bytes: bytes.map_err(in_partition)?, position: entry.position };
-        let mut batches = Vec::new();
-        cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
-            .map_err(|flaw| in_partition(ReadFault::from(flaw)))?;
-        for batch in batches {
+        let found =
+            check_piece(&piece, &entry.expected(), partition).map_err(|it| in_partition(it.into()))?;
+        for (at, header) in found.into_iter().filter(|(_, it)| it.end_offset() > from && it.base_offset < end)
+        {
             if core.abandons_rewrite() {
                 return Err(MaintainError::Closing);
             }
-            let visited = visit(batch).await.map_err(|error| match error {
-                MaintainError::Read(source) => in_partition(source),
-                error => error,
-            });
+            let (bytes, position) =
+                (piece.bytes.slice(at..at + header.len as usize), piece.position + at as u64);
+            let visited = visit(Stored { header, bytes, position, wanted: from..end }).await.map_err(
+                |error| match error {
+                    MaintainError::Read(source) => in_partition(source),
+                    error => error,
+                },
+            );
             if visited?.is_break() {
                 return Ok(());
             }

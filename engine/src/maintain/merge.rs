@@ -13,10 +13,11 @@ use crate::maintain::policy::Reason;
 use crate::maintain::prepare::awaits_recycling;
 use crate::maintain::remove::remove_segment;
 use crate::maintain::seal::remove_built;
+use crate::maintain::space::Space;
 use crate::manifest::{Change, SegmentKind};
 use crate::paging::load_index;
 use crate::planted::{Planted, planted};
-use crate::segment::{Built, ReadFault, Run, SegmentIdentity, SegmentWriter};
+use crate::segment::{Built, ReadFault, Repacker, Run, SegmentIdentity, SegmentWriter};
 use crate::state::segments::{Queue, Segments};
 use crate::state::{Core, SegmentState};
 
@@ -187,10 +188,12 @@ async fn write_merged(
     merged: &mut Merged,
 ) -> Result<(), MaintainError> {
     let mut windows = Windows::new(stretches);
+    let mut repacker = Repacker::new(&core.scheduler, Space::measure(core).is_short);
     let rounds = rounds(stretches, &core.state().segments.sizes);
     for round in rounds {
         let mut writer = merge_writer(core, merged.created_ms).await?;
-        if let Err(error) = write_round(core, &mut writer, &round, &mut windows, merged).await {
+        if let Err(error) = write_round(core, &mut writer, &mut repacker, &round, &mut windows, merged).await
+        {
             writer.abandon().await;
             return Err(error);
         }
@@ -213,6 +216,7 @@ async fn finish_segment(core: &Core, writer: SegmentWriter<'_>) -> Result<Built,
 async fn write_round(
     core: &Rc<Core>,
     shared: &mut SegmentWriter<'_>,
+    repacker: &mut Repacker<'_>,
     round: &[&Stretch],
     windows: &mut Windows<'_>,
     merged: &mut Merged,
@@ -221,10 +225,10 @@ async fn write_round(
         let Some(start) = stretch.start() else { continue };
         let compaction = compaction_of(core, stretch, windows).await?;
         let compaction = compaction.as_ref();
-        let mut rest = copy_stretch(core, shared, stretch, start, compaction, windows).await?;
+        let mut rest = copy_stretch(core, shared, repacker, stretch, start, compaction, windows).await?;
         while let Some(from) = rest {
             let mut writer = merge_writer(core, merged.created_ms).await?;
-            match copy_stretch(core, &mut writer, stretch, from, compaction, windows).await {
+            match copy_stretch(core, &mut writer, repacker, stretch, from, compaction, windows).await {
                 Ok(behind) => rest = behind,
                 Err(error) => {
                     writer.abandon().await;

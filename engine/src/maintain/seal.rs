@@ -11,7 +11,7 @@ use std::rc::Rc;
 use thalweg_io::{FileId, Op};
 
 use crate::config::Config;
-use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
+use crate::ids::{FileNumber, GroupNumber, PartitionId, WalPosition, WalSequence};
 use crate::maintain::MaintainError;
 use crate::maintain::adopt::{Replaced, adopt, drop_sealed_entries};
 use crate::maintain::due::{Outlook, due};
@@ -25,7 +25,7 @@ use crate::maintain::survivors::{Part, survivors};
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
-use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promote};
+use crate::segment::{Built, Promotion, SegmentIdentity, SegmentWriter};
 use crate::state::lifetime::Lifetime;
 use crate::state::partitions::TailEntry;
 use crate::state::{Core, State, StateCell};
@@ -33,8 +33,6 @@ use crate::wal::ring::{SpareFile, WalFile, WalRing};
 
 /// The interval between checks whether a file that waits to be closed still has readers, µs.
 const CLOSE_AGAIN_US: u64 = 1000;
-/// Batches that are indexed between two turns of the shard. Reading each header misses the CPU's caches.
-const STEP_BATCHES: usize = 64;
 /// A file is promoted only if its padding is at most one part in this many of its batches.
 const PADDING_ONE_IN: u64 = 4;
 
@@ -339,31 +337,20 @@ fn survivors_of(core: &Core, job: &Job) -> BTreeSet<PartitionId> {
 
 async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result<Built, MaintainError> {
     let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
-    let mut index = IndexBuilder::default();
+    let mut promotion = Promotion::new(&core.scheduler, file.end);
     let mut source = Source::new(core, &job.files);
-    let (stride, mut indexed) = (core.state().wal.stride(), 0);
-    let (survivors, mut copies) = (survivors_of(core, job), Vec::new());
+    let (stride, survivors) = (core.state().wal.stride(), survivors_of(core, job));
     for (partition, entries) in &job.partitions {
-        index.begin_run(*partition, entries[0].base_offset);
-        let is_copied = entries.len() > 1 && survivors.contains(partition);
-        let mut end = entries[0].base_offset;
-        for entry in entries {
-            let (header, bytes) = source.batch(*partition, entry).await?;
-            if is_copied {
-                index.add(&header, file.end + copies.len() as u64);
-                copies.extend_from_slice(&bytes);
-                copies.resize(copies.len() + header.stride() - bytes.len(), 0);
-            } else {
-                index.add(&header, entry.position.split(stride).1);
-            }
-            drop(bytes);
-            end = header.end_offset();
-            indexed += 1;
-            if indexed % STEP_BATCHES == 0 {
-                core.reactor.yield_now().await;
+        promotion.index.begin_run(*partition, entries[0].base_offset);
+        if entries.len() > 1 && survivors.contains(partition) {
+            source.copy(*partition, entries, &mut promotion).await?;
+        } else {
+            for entry in entries {
+                let (header, _) = source.batch(*partition, entry).await?;
+                promotion.add(&header, entry.position.split(stride).1).await;
             }
         }
-        index.end_run(end, false);
+        promotion.index.end_run(entries[entries.len() - 1].end_offset(), false);
     }
     source.end(memory).await;
     if let Some(front) = core.state_mut().wal.full.front_mut() {
@@ -371,7 +358,7 @@ async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result
         front.is_resized = true;
     }
     let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
-    Ok(promote(&core.scheduler, file.id, file.end, &copies, identity, index).await?)
+    Ok(promotion.finish(file.id, identity).await?)
 }
 
 async fn build_segments(
@@ -482,13 +469,8 @@ async fn fill(
 ) -> Result<(), MaintainError> {
     for (partition, entries) in partitions {
         writer.begin_run(*partition, entries[0].base_offset);
-        let mut end = Offset(0);
-        for entry in entries {
-            let (header, bytes) = source.batch(*partition, entry).await?;
-            writer.add(&header, &bytes).await?;
-            end = header.end_offset();
-        }
-        writer.end_run(end, false);
+        source.copy(*partition, entries, writer).await?;
+        writer.end_run(entries[entries.len() - 1].end_offset(), false);
     }
     Ok(())
 }

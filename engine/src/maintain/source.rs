@@ -7,10 +7,12 @@ use thalweg_io::memory::Reserved;
 use thalweg_io::{Nanos, View};
 
 use crate::ids::{PartitionId, WalSequence};
+use crate::maintain::MaintainError;
 use crate::maintain::seal::JobFile;
+use crate::maintain::space::Space;
 use crate::record::{BatchHeader, check_batch};
 use crate::scheduler::Class;
-use crate::segment::{Pieces, ReadFault, SegmentReader};
+use crate::segment::{Pieces, ReadFault, Repacker, SegmentReader, Sink};
 use crate::state::Core;
 use crate::state::partitions::TailEntry;
 
@@ -24,11 +26,37 @@ pub(super) struct Source<'a> {
     files: &'a [JobFile],
     /// The contents of each file, once it has been read.
     loaded: Vec<Option<Pieces>>,
+    repacker: Repacker<'a>,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn new(core: &'a Rc<Core>, files: &'a [JobFile]) -> Self {
-        Source { core, files, loaded: files.iter().map(|_| None).collect() }
+        let repacker = Repacker::new(&core.scheduler, Space::measure(core).is_short);
+        Source { core, files, loaded: files.iter().map(|_| None).collect(), repacker }
+    }
+
+    /// Copies the batches of one run to `sink`, and compresses them if their partition says so.
+    pub(super) async fn copy(
+        &mut self,
+        partition: PartitionId,
+        entries: &[TailEntry],
+        sink: &mut impl Sink,
+    ) -> Result<(), MaintainError> {
+        let compress = self.core.state().partitions.get(partition).is_some_and(|it| it.config.compress);
+        self.repacker.begin_run(compress);
+        for entry in entries {
+            let (header, bytes) = self.batch(partition, entry).await?;
+            // A unit has a checksum of its own, so reading the segment back would miss a corrupt input.
+            if compress && matches!(bytes, View::Cache(_)) {
+                check_batch(&bytes).map_err(|error| ReadFault::data(entry.position.0, error))?;
+            }
+            match header.end_offset() > entry.end_offset() {
+                // A truncation has cut the unit.
+                true => self.repacker.add_some(sink, &header, &bytes, |it| it < entry.end_offset()).await?,
+                false => self.repacker.add(sink, &header, &bytes).await?,
+            }
+        }
+        Ok(self.repacker.flush(sink).await?)
     }
 
     /// The batch of `partition` at `entry`. It is verified if it comes from the file and not from the cache.
@@ -48,7 +76,9 @@ impl<'a> Source<'a> {
         let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
         let bytes = bytes.ok_or_else(|| ReadFault::data(byte, "a batch extends past the end of the file"))?;
         let header = check_batch(&bytes).map_err(|error| ReadFault::data(byte, error))?;
-        let found = (header.partition, header.base_offset, header.end_offset(), header.len);
+        let end =
+            if header.is_unit() { header.end_offset().min(entry.end_offset()) } else { header.end_offset() };
+        let found = (header.partition, header.base_offset, end, header.len);
         if found != (partition, entry.base_offset, entry.end_offset(), entry.len) {
             return Err(ReadFault::data(
                 byte,

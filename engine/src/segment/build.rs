@@ -9,13 +9,14 @@ use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Piece, check_piece};
-use crate::record::{BatchHeader, BatchKind, Oldest, RunTimes, Spread};
+use crate::record::{BatchHeader, BatchKind, Oldest, RunTimes, Savings, Spread};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
 use crate::segment::entry::IndexEntry;
 use crate::segment::fault::ReadFault;
 use crate::segment::footer::{Footer, Run, Trailer};
 use crate::segment::read::{SegmentReader, Window, load_trailer};
+use crate::segment::repack::Sink;
 
 /// An index entry covers about so many bytes: one read finds a batch. A larger batch gets its own entry, so
 /// that the index tells its size, and a fetch of the batch before it does not read it. Compressed units count
@@ -24,6 +25,8 @@ pub(crate) const ENTRY_BYTES_MIN: u32 = 64 << 10;
 
 /// Bytes of a footer that are checked at a time, and of a promotion's copies that are written at a time.
 const STEP_BYTES: usize = 128 << 10;
+/// Batches that a promotion indexes between two turns of the shard. Reading each header misses the caches.
+const STEP_BATCHES: usize = 64;
 
 /// A segment that is complete, durable and verified, but not yet in the manifest.
 #[derive(Clone, Debug)]
@@ -43,6 +46,7 @@ pub(crate) struct IndexBuilder {
     open: bool,
     times: RunTimes,
     oldest: Oldest,
+    saved_bytes: u64,
     /// The times of the last entry's own batches.
     entry_oldest: Oldest,
     entry_newest_ms: i64,
@@ -63,11 +67,13 @@ impl IndexBuilder {
             max_timestamp_ms: i64::MIN,
             spread: Spread::UNKNOWN,
             bytes: 0,
+            savings: Savings::default(),
             records: 0,
         });
         self.open = false;
         self.times = RunTimes::default();
         self.oldest = Oldest::default();
+        self.saved_bytes = 0;
     }
 
     /// Adds the next batch of the run, which lies at `position`.
@@ -82,6 +88,8 @@ impl IndexBuilder {
         run.bytes += u64::from(stride);
         run.records += u64::from(header.record_count);
         let unpacked_bytes = header.unpacked_len().next_multiple_of(8);
+        self.saved_bytes += u64::from(unpacked_bytes - stride);
+        run.savings = Savings::of(self.saved_bytes);
         let continues = |entry: &IndexEntry| {
             self.entry_unpacked_bytes < ENTRY_BYTES_MIN
                 && unpacked_bytes <= ENTRY_BYTES_MIN
@@ -224,27 +232,6 @@ impl<'a> SegmentWriter<'a> {
         self.written + self.filled as u64
     }
 
-    /// Appends a checked batch of the current run.
-    ///
-    /// # Errors
-    /// If a write fails.
-    pub(crate) async fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> std::io::Result<()> {
-        self.index.add(header, self.bytes());
-        let mut rest = batch;
-        while !rest.is_empty() {
-            let take = rest.len().min(self.buf.len() - self.filled);
-            self.buf[self.filled..self.filled + take].copy_from_slice(&rest[..take]);
-            self.filled += take;
-            rest = &rest[take..];
-            self.flush_full().await?;
-        }
-        let padding = header.stride() - batch.len();
-        // Batches are padded to 8 and the buffer's length is a multiple of 8, so padding never splits.
-        self.buf[self.filled..self.filled + padding].fill(0);
-        self.filled += padding;
-        self.flush_full().await
-    }
-
     async fn flush_full(&mut self) -> std::io::Result<()> {
         if self.filled == self.buf.len() { self.flush(self.filled).await } else { Ok(()) }
     }
@@ -304,6 +291,25 @@ impl<'a> SegmentWriter<'a> {
         let _ = reactor.run(Op::Remove { path: self.temporary }).await;
         // The file has its final name if `finish` failed after the rename. Nothing refers to it yet.
         let _ = reactor.run(Op::Remove { path: self.path }).await;
+    }
+}
+
+impl Sink for SegmentWriter<'_> {
+    async fn put(&mut self, header: &BatchHeader, batch: &[u8]) -> std::io::Result<()> {
+        self.index.add(header, self.bytes());
+        let mut rest = batch;
+        while !rest.is_empty() {
+            let take = rest.len().min(self.buf.len() - self.filled);
+            self.buf[self.filled..self.filled + take].copy_from_slice(&rest[..take]);
+            self.filled += take;
+            rest = &rest[take..];
+            self.flush_full().await?;
+        }
+        let padding = header.stride() - batch.len();
+        // Batches are padded to 8 and the buffer's length is a multiple of 8, so padding never splits.
+        self.buf[self.filled..self.filled + padding].fill(0);
+        self.filled += padding;
+        self.flush_full().await
     }
 }
 
@@ -383,34 +389,64 @@ pub(crate) async fn check_segment(
     Ok(())
 }
 
-/// Turns a full WAL file into a segment in place: writes `copies` of some runs and the footer after its last
-/// group, and truncates the rest. It reads back only what it has written, because the groups don't change.
-///
-/// # Errors
-/// If an I/O operation fails, or the data read back differs from the data written.
-pub(crate) async fn promote(
-    scheduler: &Scheduler,
-    file: FileId,
+/// Turns a full WAL file into a segment in place. As a [`Sink`], it takes copies of some runs, which go after
+/// the file's last group.
+pub(crate) struct Promotion<'a> {
+    scheduler: &'a Scheduler,
+    pub index: IndexBuilder,
+    indexed: usize,
+    /// Where the groups end.
     end: u64,
-    copies: &[u8],
-    identity: SegmentIdentity,
-    index: IndexBuilder,
-) -> std::io::Result<Built> {
-    let batch_bytes = index.footer.runs.iter().map(|run| run.bytes).sum();
-    for (position, step) in (end..).step_by(STEP_BYTES).zip(copies.chunks(STEP_BYTES)) {
-        scheduler.write(file, position, AlignedBuf::padded(step)).await?;
+    copies: Vec<u8>,
+}
+
+impl<'a> Promotion<'a> {
+    pub(crate) fn new(scheduler: &'a Scheduler, end: u64) -> Promotion<'a> {
+        Promotion { scheduler, index: IndexBuilder::default(), indexed: 0, end, copies: Vec::new() }
     }
-    let mut trailer = identity.trailer(end + copies.len().next_multiple_of(BLOCK) as u64, batch_bytes);
-    write_footer(scheduler, file, &index.footer, &mut trailer).await?;
-    let reactor = scheduler.reactor();
-    // Sync before truncating: recovery treats a short WAL file without an intact trailer as corrupt.
-    reactor.run(Op::Sync { file }).await?;
-    reactor.run(Op::Truncate { file, len: trailer.file_bytes() }).await?;
-    reactor.run(Op::Sync { file }).await?;
-    let Footer { entries, runs } = index.footer;
-    let is_copy = |run: &Run| entries.get(run.first_entry as usize).is_some_and(|it| it.position >= end);
-    let copied = Footer { runs: runs.iter().copied().filter(is_copy).collect(), entries };
-    let checked = check_segment(scheduler, file, &trailer, &copied, |_, _| false).await;
-    checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
-    Ok(built(&trailer, runs))
+
+    /// Indexes the next batch of the run, which lies at `position`.
+    pub(crate) async fn add(&mut self, header: &BatchHeader, position: u64) {
+        self.index.add(header, position);
+        self.indexed += 1;
+        if self.indexed.is_multiple_of(STEP_BATCHES) {
+            self.scheduler.reactor().yield_now().await;
+        }
+    }
+
+    /// Writes the copies and the footer, and truncates the rest of the file. It reads back only what it has
+    /// written, because the groups don't change.
+    ///
+    /// # Errors
+    /// If an I/O operation fails, or the data read back differs from the data written.
+    pub(crate) async fn finish(self, file: FileId, identity: SegmentIdentity) -> std::io::Result<Built> {
+        let Promotion { scheduler, index, end, copies, .. } = self;
+        let batch_bytes = index.footer.runs.iter().map(|run| run.bytes).sum();
+        for (position, step) in (end..).step_by(STEP_BYTES).zip(copies.chunks(STEP_BYTES)) {
+            scheduler.write(file, position, AlignedBuf::padded(step)).await?;
+        }
+        let mut trailer = identity.trailer(end + copies.len().next_multiple_of(BLOCK) as u64, batch_bytes);
+        write_footer(scheduler, file, &index.footer, &mut trailer).await?;
+        let reactor = scheduler.reactor();
+        // Sync before truncating: recovery treats a short WAL file without an intact trailer as corrupt.
+        reactor.run(Op::Sync { file }).await?;
+        reactor.run(Op::Truncate { file, len: trailer.file_bytes() }).await?;
+        reactor.run(Op::Sync { file }).await?;
+        let Footer { entries, runs } = index.footer;
+        let is_copy = |run: &Run| entries.get(run.first_entry as usize).is_some_and(|it| it.position >= end);
+        let copied = Footer { runs: runs.iter().copied().filter(is_copy).collect(), entries };
+        let checked = check_segment(scheduler, file, &trailer, &copied, |_, _| false).await;
+        checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
+        Ok(built(&trailer, runs))
+    }
+}
+
+impl Sink for Promotion<'_> {
+    async fn put(&mut self, header: &BatchHeader, stored: &[u8]) -> std::io::Result<()> {
+        let at = self.copies.len();
+        self.copies.extend_from_slice(stored);
+        self.copies.resize(at + header.stride(), 0);
+        self.add(header, self.end + at as u64).await;
+        Ok(())
+    }
 }

@@ -8,6 +8,7 @@ from pathlib import Path
 import kafka
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from harness.files import unpacked
 from harness.operated import Operated, value
 from harness.runner import Suite, needs, report
 from harness.store_proxy import ERROR, HANG
@@ -115,7 +116,7 @@ def diskless_records_never_reach_the_disk(rig):
         for file in (Path(parent, name) for parent, _, names in os.walk(rig.data(1)) for name in names):
             # Sealing renames and removes files.
             with contextlib.suppress(FileNotFoundError):
-                if file.is_file() and value(7) in file.read_bytes():
+                if file.is_file() and value(7) in unpacked(file):
                     return True
         return False
     # A change of the metadata counts as up to 256 KiB, and a few fall into the measurement.

@@ -205,7 +205,7 @@ fn old_records_leave_the_ring_and_a_slow_reader_gets_the_live_ones_from_the_file
     engine.delete("erased").unwrap();
     let name = std::fs::read_to_string(directory.path().join("SHARED-0")).unwrap();
     let ring = || std::fs::read(format!("/dev/shm/{}", name.trim_end())).unwrap();
-    let has_secret = || String::from_utf8_lossy(&ring()).contains(SECRET);
+    let has_secret = || String::from_utf8_lossy(&thalweg_tests::unpacked(&ring())).contains(SECRET);
     assert!(has_secret());
     let mut maintenance = thalweg::MaintenanceConfig::default();
     maintenance.purge_within_ms = 100;

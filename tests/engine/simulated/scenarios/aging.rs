@@ -3,7 +3,7 @@
 use thalweg::config::CompactionTrigger;
 use thalweg::{AppendError, Config, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_io::sim::SimRandom;
-use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
+use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small, unpacked};
 
 use crate::simulated::scenarios::{check, keeps_working, value};
 use crate::simulated::year::bounds::{BATCH_OVERHEAD_BYTES, writable_bytes};
@@ -29,7 +29,10 @@ fn retaining_ms(age_ms: u64) -> PartitionConfig {
 /// How often `text` is in the log's files.
 fn count_on_disk(host: &Sim, text: &str) -> usize {
     let contents = host.disk.files().into_iter().filter_map(|(path, _)| host.disk.contents(path));
-    contents.map(|bytes| bytes.windows(text.len()).filter(|it| *it == text.as_bytes()).count()).sum()
+    contents
+        .map(|bytes| unpacked(&bytes))
+        .map(|bytes| bytes.windows(text.len()).filter(|it| *it == text.as_bytes()).count())
+        .sum()
 }
 
 /// Appends `records` of [`value`] to each partition in turn until the disk is full. Returns where the first

@@ -9,7 +9,7 @@ use thalweg::{AppendError, Batch, Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_io::sim::{OpKind, SimRandom};
 use thalweg_io::staging::StagingBackend;
 use thalweg_tests::files::logs;
-use thalweg_tests::{Host, HostExt, Sim, block_on, small};
+use thalweg_tests::{Host, HostExt, Sim, block_on, small, unpacked};
 
 use crate::sampling::sample;
 use crate::simulated::scenarios::{EIO, append_until_refused, check, fill, value};
@@ -36,7 +36,9 @@ fn stored(host: &Sim) -> BTreeMap<String, PathBuf> {
     let files =
         host.disk.files().into_iter().filter(|(path, _)| !path.to_string_lossy().starts_with("backup"));
     let each = |(path, _): (PathBuf, u64)| {
-        markers_in(&host.disk.contents(&path).unwrap()).into_iter().map(move |it| (it, path.clone()))
+        markers_in(&unpacked(&host.disk.contents(&path).unwrap()))
+            .into_iter()
+            .map(move |it| (it, path.clone()))
     };
     files.flat_map(each).collect()
 }
@@ -85,7 +87,7 @@ impl World {
         let (name, compact) = (self.marker(), self.random.chance(0.4));
         let compact_lag_ms = self.random.below(2) * 3_600_000;
         let config = PartitionConfig { compact, compact_lag_ms, ..PartitionConfig::default() };
-        self.host.create_with(&name, config).await.unwrap();
+        self.host.create_with(&name, config.with_compress(self.random.chance(0.5))).await.unwrap();
         self.model.insert(name, (compact, Records::new()));
     }
 
@@ -246,6 +248,30 @@ fn a_last_tombstone_leaves_unless_it_is_kept_and_readers_reach_the_end() {
         assert_eq!(host.values(&p).await, (0, vec!["stays".to_owned()]));
         assert_eq!(host.drive(p.last(5)).await.unwrap().len(), 1);
         assert_eq!(host.append(&p, Record::new("next").with_key("eve")).await, 3);
+    });
+}
+
+#[test]
+fn secrets_leave_the_compressed_units_that_they_share_with_live_records() {
+    block_on(async {
+        let mut host = opened(8).await;
+        let config = PartitionConfig::default().with_compress(true);
+        let trimmed = host.create_with("trimmed", config).await.unwrap();
+        let keyed = host.create_with("keyed", config.with_compact(true)).await.unwrap();
+        for number in 0..40 {
+            host.append(&trimmed, marker(number)).await;
+            host.append(&keyed, Record::new(marker(100 + number)).with_key((number % 30).to_string())).await;
+        }
+        let markers = |trimmed, keyed| Vec::from_iter((trimmed..40).chain(keyed..140).map(marker));
+        // The first erasure only seals, and replaces the WAL.
+        erase(&mut host, EraseOptions::default()).await.unwrap();
+        let raw = logs(&host.disk).into_iter().flat_map(|it| markers_in(&host.disk.contents(it).unwrap()));
+        assert!(raw.count() < 10, "a search of the stored bytes misses the secrets");
+        assert!(markers(0, 110).iter().all(|it| stored(&host).contains_key(it)));
+
+        host.drive(trimmed.trim(Offset(17))).await.unwrap();
+        erase(&mut host, COMPACT).await.unwrap();
+        assert_eq!(Vec::from_iter(stored(&host).into_keys()), markers(17, 110));
     });
 }
 

@@ -73,7 +73,9 @@ impl Watch {
             let is_segment = !path.starts_with("shard-0/quarantine")
                 && bytes.len() >= TRAILER_BYTES
                 && Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).is_ok();
-            for number in tags(&bytes).filter(|number| *number < model.written.len()) {
+            for number in
+                tags(&thalweg_tests::unpacked(&bytes)).filter(|number| *number < model.written.len())
+            {
                 let waited_ms = model.written[number].removed_ms.map_or(0, |removed_ms| now_ms - removed_ms);
                 assert!(waited_ms <= within_ms, "purge: record {number} is in {path:?} after {waited_ms} ms");
                 if is_segment && idle.binary_search(&number).is_ok() {
