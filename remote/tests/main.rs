@@ -15,3 +15,6 @@ mod proxy;
 mod readers;
 mod store;
 mod tier;
+#[path = "../../tests/src/unpacked.rs"]
+#[expect(unreachable_pub, reason = "it is public in its own crate")]
+mod unpacked;

@@ -9,6 +9,9 @@
 mod campaign;
 mod client;
 mod scenarios;
+#[path = "../../../tests/src/unpacked.rs"]
+#[expect(unreachable_pub, reason = "it is public in its own crate")]
+mod unpacked;
 mod world;
 
 thalweg_io::simulate_system!();

@@ -124,7 +124,8 @@ fn what_was_merged_is_deleted_also_if_another_partition_is_damaged() {
     let home = with_store();
     let first = objects(&home).remove(0);
     let mut bytes = fs::read(&first).unwrap();
-    let of_b = memchr::memmem::find(&bytes, b"b-0-0").unwrap();
+    // The records of `b` are the last in the first block.
+    let of_b = bytes[..4096].iter().rposition(|byte| *byte != 0).unwrap();
     bytes[of_b] ^= 1;
     fs::write(&first, bytes).unwrap();
     let name = first.file_name().unwrap().to_str().unwrap();

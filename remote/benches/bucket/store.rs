@@ -39,6 +39,7 @@ pub(crate) fn old_object(index: u64) -> (ObjectMeta, TieredRun) {
         min_timestamp_ms: ms,
         max_timestamp_ms: ms + RUN_MS - 1,
         bytes: RUN_BYTES,
+        savings: Default::default(),
         records: RUN_RECORDS,
     };
     let (file, bytes) = (FileNumber(FIRST_FILE + index), RUN_BYTES + 8192);
@@ -74,7 +75,7 @@ fn old_bytes(index: u64) -> Bytes {
     header.seal(&mut bytes);
     let mut image = SegmentImage::default();
     image.begin_run(run.partition, run.base_offset);
-    image.add(&BatchView::read(&bytes).unwrap());
+    image.add(&BatchView::read(&bytes).unwrap(), false);
     image.end_run(run.end_offset);
     let (shard, kind) = (ShardId(0), SegmentKind::Merged);
     let (mut object, _, trailer) =

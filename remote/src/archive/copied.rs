@@ -62,7 +62,7 @@ impl CopiedManifest {
             }
             fetch.pass_on();
         } else {
-            fetch.describe(entry.map(|it| (it.meta.start..it.end(), it.bytes())));
+            fetch.describe(entry.map(|it| (it.meta.start..it.end(), it.size())));
         }
         None
     }

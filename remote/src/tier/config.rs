@@ -23,12 +23,16 @@ pub struct TierConfigError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TierConfig {
+    /// Whether to compress records with zstd on their way to the store. Records that do not shrink are stored
+    /// as they are. If you turn it off, those that are compressed already stay so.
+    pub compress: bool,
     /// The approximate size of an object. `auto` is 16 MiB, or less under a memory limit. At that size,
-    /// stores are as fast as with larger objects, and a failed upload wastes little. Batches are not split,
-    /// so an object may exceed it by one batch. Objects are smaller on a slow link, and just after a start.
+    /// stores are as fast as with larger objects, and a failed upload wastes little. An upload counts its
+    /// records before compression. Batches are not split, so an object may exceed it by one batch. Objects
+    /// are smaller on a slow link, and just after a start.
     #[serde(with = "auto")]
     pub object_bytes_max: u64,
-    /// An upload starts when a shard has this many new bytes.
+    /// An upload starts when a shard has this many new bytes on disk.
     pub upload_bytes_min: u64,
     /// An upload starts at the latest when the oldest new record has waited this long. While uploads keep up,
     /// this is about what a lost disk loses.
@@ -42,9 +46,10 @@ pub struct TierConfig {
     #[serde(with = "auto")]
     pub cache_bytes: u64,
     /// The rate limit for remote reads during commits, for each core without a shard. Raising it raises
-    /// append latency. Readers always get the minimum that the [`IoPolicy`](thalweg::IoPolicy) guarantees.
+    /// append latency. It counts unpacked bytes. Readers always get the minimum that the
+    /// [`IoPolicy`](thalweg::IoPolicy) guarantees.
     pub read_bytes_per_core_s: u64,
-    /// The most bytes that may wait for upload. Backpressure on producers starts at 95%.
+    /// The most bytes on disk that may wait for upload. Backpressure on producers starts at 95%.
     pub backlog_bytes_max: u64,
     /// The grace period before an unreferenced object is deleted, so that its readers can finish.
     pub gc_grace_ms: u64,
@@ -57,6 +62,7 @@ pub struct TierConfig {
 impl Default for TierConfig {
     fn default() -> TierConfig {
         TierConfig {
+            compress: true,
             object_bytes_max: AUTO,
             upload_bytes_min: 8 << 20,
             upload_age_max_ms: 10_000,

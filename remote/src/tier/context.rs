@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use thalweg::internal::wire::NEWEST_VERSION;
 use thalweg::internal::{AgeExt, LogExt};
 use thalweg::{Log, Offset, Partition, PartitionConfig, PartitionId};
 
@@ -65,6 +66,11 @@ impl Context {
     /// Whether this log applies retention and finds garbage for all partitions.
     pub(crate) fn maintains(&self) -> bool {
         self.shared.roles.as_ref().is_none_or(|roles| roles.maintains())
+    }
+
+    /// Whether new objects are compressed. A node's log has the newest format once all nodes can read it.
+    pub(crate) fn compresses(&self) -> bool {
+        self.config.compress && self.log.format_version() >= NEWEST_VERSION
     }
 
     pub(crate) fn partition(&self, name: &str, id: PartitionId) -> Option<Partition> {

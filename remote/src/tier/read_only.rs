@@ -267,8 +267,8 @@ impl ReadOnlyTier {
             );
             (fetch.repeat_after_refresh(end)?, reason)
         } else if fetch.is_probe() {
-            let bytes = self.0.reader.stored_bytes(meta.id);
-            fetch.describe(Some((meta.start..end, bytes)));
+            let size = self.0.reader.stored_size(meta.id);
+            fetch.describe(Some((meta.start..end, size)));
             return None;
         } else {
             return Some(fetch);
@@ -298,7 +298,7 @@ fn stored_partitions(catalog: &Catalog) -> Vec<StoredPartition> {
         name: entry.meta.name[..].into(),
         config: entry.meta.config,
         range: entry.meta.start..entry.end(),
-        bytes: entry.bytes(),
+        size: entry.size(),
     };
     catalog.partitions.values().filter(|entry| is_latest(catalog, entry)).map(stored).collect()
 }

@@ -34,6 +34,8 @@ pub struct TierStatus {
     pub objects: u64,
     /// Their bytes.
     pub object_bytes: u64,
+    /// The bytes of the partitions' batches in those objects, before compression.
+    pub unpacked_bytes: u64,
     /// Bytes of records that are on disk only.
     pub backlog_bytes: u64,
     /// How long the oldest of them has waited, ms.
@@ -409,6 +411,7 @@ impl Shared {
             partitions: catalog.partitions.len() as u64,
             objects: catalog.object_count(),
             object_bytes: catalog.object_bytes(),
+            unpacked_bytes: catalog.unpacked_bytes(),
             backlog_age_ms: counted.backlog_age_ms(),
             pressure,
             is_owner: !counted.status.fenced && !self.outdated.initialized(),

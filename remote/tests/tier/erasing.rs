@@ -40,7 +40,7 @@ fn stored(path: &Path) -> BTreeMap<String, PathBuf> {
     if path.file_name().unwrap().to_string_lossy().starts_with("SHARED-") {
         return stored(&Path::new("/dev/shm").join(String::from_utf8(bytes).unwrap().trim_end()));
     }
-    markers_in(&bytes).into_iter().map(|it| (it, path.to_owned())).collect()
+    markers_in(&crate::unpacked::unpacked(&bytes)).into_iter().map(|it| (it, path.to_owned())).collect()
 }
 
 fn config(root: &Path) -> Config {

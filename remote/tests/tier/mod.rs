@@ -5,6 +5,7 @@ mod archive;
 mod archive_model;
 mod away;
 mod completeness;
+mod compression;
 #[cfg(feature = "remote")]
 mod distant;
 mod embedded;

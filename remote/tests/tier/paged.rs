@@ -13,6 +13,7 @@ use thalweg_remote::tier::{KeyCompaction, TierConfig, recover};
 use crate::faulty::{Fate, Faulty};
 use crate::tier::truth::names;
 use crate::tier::world::{World, asked, value, wait};
+use crate::unpacked::unpacked;
 
 /// Records of each partition: 50 objects.
 pub(crate) const END: u64 = 3000;
@@ -42,7 +43,7 @@ pub(crate) fn paged(store: Arc<dyn ObjectStore>, partitions: &[&str]) -> World {
 }
 
 fn holds(world: &World, text: &str) -> bool {
-    let bytes = |name: &String| wait(async { Ok(world.store.get(name).await?) }).unwrap();
+    let bytes = |name: &String| unpacked(&wait(async { Ok(world.store.get(name).await?) }).unwrap());
     names(&*world.store, "segment/")
         .iter()
         .any(|name| bytes(name).windows(text.len()).any(|it| it == text.as_bytes()))

@@ -16,7 +16,7 @@ use crate::tier::truth::names;
 use crate::tier::world::{World, asked, wait};
 
 /// Partitions and their records: one of three parts, and two that go in a request.
-const PARTITIONS: [(&str, u64); 3] = [("a", 18_000), ("b", 300), ("c", 30)];
+const PARTITIONS: [(&str, u64); 3] = [("a", 21_000), ("b", 300), ("c", 30)];
 
 /// Opens the log, and leaves its records in the store alone, in several objects.
 pub(crate) fn filled(mut world: World) -> World {
@@ -84,7 +84,7 @@ fn each_partition_gets_one_object() {
 #[test]
 fn an_upload_goes_on_with_the_parts_that_were_sent() {
     let (world, store, object) = cut_off();
-    world.fill("a", 18_000, 18_100);
+    world.fill("a", 21_000, 21_100);
     world.flush();
     // The last part, which is longer now; to complete it; to close it. And no more.
     store.plan(&[(Operation::Multipart, "", Fate::Well); 3]);

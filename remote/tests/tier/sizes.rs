@@ -6,7 +6,7 @@ use thalweg::{Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_remote::store::Memory;
 
 use crate::tier::truth::load;
-use crate::tier::world::{World, new_folder};
+use crate::tier::world::{World, new_folder, noise};
 
 #[test]
 fn records_of_very_different_sizes_fit_into_objects() {
@@ -19,7 +19,7 @@ fn records_of_very_different_sizes_fit_into_objects() {
     let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
     let a = world.log().create("a", config).unwrap();
     let append = |count: u64, bytes: usize| {
-        let records = (0..count).map(|_| Record::new(vec![7; bytes])).collect::<Vec<_>>();
+        let records = (0..count).map(|_| Record::new(noise(bytes))).collect::<Vec<_>>();
         a.append(records)
     };
     for _ in 0..25 {

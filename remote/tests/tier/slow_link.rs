@@ -13,7 +13,7 @@ use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Memory, RetryConfig, RetryingStore, StoreError, StoreFuture, report_progress};
 use thalweg_remote::tier::TierConfig;
 
-use crate::tier::world::{World, block_on, new_folder};
+use crate::tier::world::{World, block_on, new_folder, noise};
 
 const BYTES_PER_MS: usize = 125;
 
@@ -47,7 +47,7 @@ fn run(root: &Path, link: &Arc<Hooked<Uplink>>, records: usize, bytes: usize) ->
     let attachment = Attachment::new(&root.join("data"), "file:///unused", TierConfig::default());
     let engine = Attachment { store, ..attachment.unwrap() }.open(|| Engine::open(config)).unwrap();
     let partition = engine.open_or_create("p", PartitionConfig::default().with_tiered(true)).unwrap();
-    (0..records).for_each(|_| _ = partition.append_blocking(Record::new(vec![7; bytes])).unwrap());
+    (0..records).for_each(|_| _ = partition.append_blocking(Record::new(noise(bytes))).unwrap());
     engine
 }
 
@@ -81,7 +81,7 @@ fn a_flush_passes_offsets_that_compaction_has_emptied() {
     let mut world = World::new();
     world.leave();
     let partition = world.log().create("p", PartitionConfig { compact: true, ..Default::default() }).unwrap();
-    let append = |key: u64, bytes| partition.append(Record::new(vec![7; bytes]).with_key(key.to_string()));
+    let append = |key: u64, bytes| partition.append(Record::new(noise(bytes)).with_key(key.to_string()));
     let tickets = (0..20_000).map(|_| append(0, 1)).chain((0..400).map(|key| append(key, 8 << 10)));
     Vec::from_iter(tickets).into_iter().for_each(|ticket| _ = ticket.wait().unwrap());
     world.until("the first records are compacted", |_| {

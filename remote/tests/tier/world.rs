@@ -1,7 +1,7 @@
 //! A log whose partitions leave the disk early, and a store that they go to.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -51,12 +51,22 @@ pub(crate) fn asked() -> TierConfig {
     TierConfig { upload_bytes_min: u64::MAX, upload_age_max_ms: 1 << 40, ..small() }
 }
 
-/// The value at an offset, different everywhere.
+/// The value at an offset, different everywhere. It shrinks by a sixth, so objects are compressed but large.
 pub(crate) fn value(name: &str, offset: u64) -> String {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let mut random = fastrand::Rng::with_seed(1);
+        (0..256_000).map(|_| random.char('!'..='~')).collect()
+    });
     let mut value = format!("{name}@{offset};");
-    let letters = "abcdefghijklmnopqrstuvwxyz".repeat(40);
-    value += &letters[offset as usize * 31 % 26..][value.len()..1000];
+    value += &TEXT[offset as usize % 256 * 1000..][value.len()..1000];
     value
+}
+
+/// Bytes that do not shrink.
+pub(crate) fn noise(len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    fastrand::fill(&mut bytes);
+    bytes
 }
 
 impl World {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use thalweg::internal::record::{BATCH_HEADER_BYTES, check_batch};
 use thalweg_io::sim::system;
 use thalweg_remote::store::{
     Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
@@ -18,6 +19,7 @@ use super::disk::positions;
 use super::network::{STORE, is_connected};
 use super::pass;
 use super::scheduler::schedule;
+use crate::unpacked::unpacked;
 
 pub(crate) const URL: &str = "memory:";
 /// In each direction.
@@ -113,9 +115,9 @@ pub(crate) fn objects(prefix: &str) -> Vec<String> {
     at_once(bucket().list(prefix, "", usize::MAX)).into_iter().map(|object| object.name).collect()
 }
 
-/// The objects that contain `text`.
+/// The objects that contain `text`, compressed or not.
 pub(crate) fn holding(text: &str) -> Vec<String> {
-    let holds = |name: &String| !positions(&at_once(bucket().get(name)), text).is_empty();
+    let holds = |name: &String| !positions(&unpacked(&at_once(bucket().get(name))), text).is_empty();
     objects("").into_iter().filter(holds).collect()
 }
 
@@ -224,11 +226,18 @@ pub(crate) fn ignore_conditions() {
     IGNORES_CONDITIONS.set(true);
 }
 
-/// Flips a bit wherever an object contains `text`. Returns the number of such objects.
+/// Flips a bit in each batch or compressed unit that contains `text`. Returns the number of such objects.
 pub(crate) fn corrupt(text: &str) -> usize {
     let corrupt = |name: &String| {
         let mut bytes = at_once(bucket().get(name)).to_vec();
-        let found = super::disk::positions(&bytes, text);
+        let has_text = |at: &usize| {
+            let stored = check_batch(&bytes[*at..]).map(|header| &bytes[*at..][..header.len as usize]);
+            stored.is_ok_and(|stored| !positions(&unpacked(stored), text).is_empty())
+        };
+        let in_batches = (0..bytes.len()).step_by(8).filter(has_text).map(|at| at + BATCH_HEADER_BYTES);
+        let found = Vec::from_iter(in_batches);
+        // WAL objects do not align their batches, and manifests have none.
+        let found = if found.is_empty() { positions(&bytes, text) } else { found };
         if !found.is_empty() {
             found.iter().for_each(|at| bytes[*at] ^= 1);
             at_once(bucket().delete(name));

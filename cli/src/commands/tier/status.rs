@@ -27,6 +27,7 @@ struct JsonStatus<'a> {
     step: u64,
     objects: u64,
     object_bytes: u64,
+    unpacked_bytes: u64,
     partitions: Vec<JsonPartition<'a>>,
 }
 
@@ -37,6 +38,7 @@ struct JsonPartition<'a> {
     end: Offset,
     objects: u64,
     bytes: u64,
+    unpacked_bytes: u64,
     newest_timestamp_ms: Option<i64>,
     retention: Retention,
     config: &'a PartitionConfig,
@@ -50,6 +52,7 @@ impl<'a> JsonPartition<'a> {
             end: kept.end(),
             objects: catalog.run_count(&kept.runs),
             bytes: kept.bytes(),
+            unpacked_bytes: kept.size().unpacked_bytes,
             newest_timestamp_ms: kept.runs.iter().map(|placed| placed.run.max_timestamp_ms).max(),
             retention: kept.meta.retention,
             config: &kept.meta.config,
@@ -71,6 +74,7 @@ pub(super) fn run(global: &Global, args: &StatusArgs) -> anyhow::Result<ExitCode
         step,
         objects: catalog.object_count(),
         object_bytes: catalog.object_bytes(),
+        unpacked_bytes: catalog.unpacked_bytes(),
         partitions,
     };
     let mut out = Out::new()?;
@@ -84,10 +88,11 @@ pub(super) fn run(global: &Global, args: &StatusArgs) -> anyhow::Result<ExitCode
 }
 
 fn print(out: &mut Out, status: &JsonStatus<'_>) -> std::io::Result<()> {
-    let JsonStatus { store, owner, epoch, objects, object_bytes, partitions, .. } = status;
+    let JsonStatus { store, owner, epoch, objects, object_bytes, unpacked_bytes, partitions, .. } = status;
     out.line(format_args!("store       {store}"))?;
     out.line(format_args!("owner       {owner}, epoch {epoch}"))?;
     out.line(format_args!("objects     {objects}, {}", size(*object_bytes)))?;
+    out.line(format_args!("unpacked    {}", size(*unpacked_bytes)))?;
     out.line(format_args!("partitions  {}", partitions.len()))?;
     if partitions.is_empty() {
         return Ok(());
@@ -100,9 +105,10 @@ fn print(out: &mut Out, status: &JsonStatus<'_>) -> std::io::Result<()> {
             partition.end.to_string(),
             partition.objects.to_string(),
             size(partition.bytes),
+            size(partition.unpacked_bytes),
             partition.newest_timestamp_ms.and_then(rfc3339).unwrap_or_else(|| "-".to_owned()),
         ]
     };
     let rows: Vec<_> = partitions.iter().map(row).collect();
-    table(out, ["PARTITION", "START", "END", "OBJECTS", "BYTES", "NEWEST RECORD"], &rows)
+    table(out, ["PARTITION", "START", "END", "OBJECTS", "BYTES", "UNPACKED", "NEWEST RECORD"], &rows)
 }

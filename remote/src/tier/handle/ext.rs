@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thalweg::internal::record::Size;
 use thalweg::internal::{RetentionHold, StateSnapshot};
 use thalweg::{Offset, Partition, PartitionId, Retention};
 
@@ -192,7 +193,11 @@ impl TierExt for Tier {
     }
 
     fn assume_fast_link(&self) {
-        self.shared.pace.record(u64::MAX, Duration::ZERO, Duration::ZERO);
+        self.shared.pace.record(
+            Size { bytes: u64::MAX, unpacked_bytes: u64::MAX },
+            Duration::ZERO,
+            Duration::ZERO,
+        );
     }
 
     async fn has_manifest_in(&self, store: &dyn ObjectStore) -> Result<bool, StoreError> {

@@ -17,7 +17,8 @@ use crate::tier::manifest::edit::{Change, TieredRun};
 use crate::tier::upload::pipeline::{Completed, UploadPipeline};
 use crate::tier::upload::plan::{Lifetimes, plan};
 
-/// Remote data is rewritten when it exceeds this multiple of the local size, plus `MORE_BYTES`.
+/// Remote data is rewritten when it exceeds this multiple of the local size, plus `MORE_BYTES`. Both count
+/// unpacked, because only one of them may be compressed.
 const TIMES_MAX: u64 = 4;
 const MORE_BYTES: u64 = 4 << 20;
 
@@ -25,7 +26,7 @@ pub(super) async fn replace_large(cx: &Context, compactions: &mut Compactions) -
     let is_large = |kept: &&PartitionEntry| {
         kept.meta.config.compact
             && cx.shared.uploads(&kept.meta.name)
-            && kept.bytes() > MORE_BYTES
+            && kept.size().unpacked_bytes > MORE_BYTES
             && cx.shared.compaction(kept.meta.id).is_none()
     };
     let large = Vec::from_iter(cx.catalog().partitions.values().filter(is_large).map(|kept| kept.meta.id));
@@ -47,7 +48,7 @@ pub(super) async fn replace(
     let Some(partition) = cx.partition(&kept.meta.name, id) else { return Ok(true) };
     let Some(info) = partition.describe().await else { return Ok(true) };
     // After a recovery, older records are only in the store.
-    if info.local_start > kept.meta.start || !is_due(kept.bytes(), info.bytes) {
+    if info.local_start > kept.meta.start || !is_due(kept.size().unpacked_bytes, info.unpacked_bytes) {
         return Ok(true);
     }
     // Compaction on disk may have removed values whose successors are not in the store yet.
@@ -61,7 +62,14 @@ pub(super) async fn replace(
         return Ok(false);
     };
     let (name, from, to) = (info.name.as_str().into(), info.local_start, kept.end());
-    let all = UploadBacklog { partition: id, name, from, to, bytes: info.bytes };
+    let all = UploadBacklog {
+        partition: id,
+        name,
+        from,
+        to,
+        bytes: info.bytes,
+        unpacked_bytes: info.unpacked_bytes,
+    };
     let plans = plan(vec![all], &Lifetimes::new(), id, cx.config.object_bytes_max, usize::MAX);
     let (names, mut made) = (cx.object_names().await?, Vec::new());
     let plans = plans.into_iter().map(|(plan, _)| (ShardId(0), plan)).collect();

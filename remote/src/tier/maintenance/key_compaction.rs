@@ -33,7 +33,7 @@ use crate::tier::manifest::edit::{Change, TieredPartition, object_name};
 
 /// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
-/// Partitions are compacted side by side while their new bytes stay below this, which bounds their keys.
+/// Partitions are compacted side by side while their new records unpack to less, which bounds their keys.
 const DIRTY_BYTES_AT_ONCE: u64 = 32 << 20;
 
 /// What this process remembers of a partition. After a restart, all records count as new.
@@ -273,7 +273,7 @@ impl Compactions {
             return false;
         }
         let [clean_bytes, dirty_bytes] =
-            [clean, dirty].map(|runs| runs.iter().map(|it| it.run.bytes).sum::<u64>());
+            [clean, dirty].map(|runs| runs.iter().map(|it| it.run.unpacked_bytes()).sum::<u64>());
         let first = catalog
             .objects
             .get(&dirty[0].file)
@@ -340,7 +340,7 @@ impl Compactions {
             let Some(end) = dirty.last().map(|last| last.run.end_offset) else { continue };
             let split = |runs| stretches(&catalog, kept, runs, cx.config.object_bytes_max);
             let Some((mut all, new)) = split(clean).zip(split(dirty)) else { continue };
-            bytes += new.iter().map(Stretch::bytes).sum::<u64>();
+            bytes += dirty.iter().map(|it| it.run.unpacked_bytes()).sum::<u64>();
             all.extend(new);
             let from = self.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
             partitions.push((id, kept.meta.clone(), settings, end, records_before(kept, end)));

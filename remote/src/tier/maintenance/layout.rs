@@ -7,6 +7,7 @@ use thalweg::PartitionId;
 use thalweg::detail::FileNumber;
 use thalweg::internal::AgeExt;
 use thalweg::internal::record::AgeRule;
+use thalweg::internal::segment::Run;
 
 use super::purge::PURGE_EVERY;
 use crate::tier::config::TierConfig;
@@ -21,6 +22,14 @@ const RETENTION_ONE_IN: u64 = 8;
 const WINDOW_MS_MAX: u64 = 7 * 86_400_000;
 /// Releases with format 1 left a run as it was if it had at least an object's size divided by this number.
 const LEGACY_ONE_IN: u64 = 32;
+/// A compressed run weighs at most this multiple of its stored bytes.
+const WEIGHT_RATIO_MAX: u64 = 8;
+
+/// The size by which a run is long enough for an object of its own. It counts unpacked bytes, as uploads do,
+/// so that compression causes no further merges. But runs that shrink to very little are joined.
+pub(super) fn weight(run: &Run) -> u64 {
+    run.unpacked_bytes().min(run.bytes.saturating_mul(WEIGHT_RATIO_MAX))
+}
 
 /// What may happen to a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +91,7 @@ impl Layout {
     ) -> Layout {
         let (retention, bytes_max) = (kept.meta.retention, config.object_bytes_max);
         let run_bytes_max = retention.bytes_max.map_or(bytes_max, |it| bytes_max.min(it / RETENTION_ONE_IN));
-        let short_bytes = (bytes_max / OWN_ONE_IN).min(run_bytes_max / 2);
+        let is_short = |run: &Run| weight(run) < bytes_max / OWN_ONE_IN && run.bytes < run_bytes_max / 2;
         let of_age = |age_ms: u64| {
             (age_ms / RETENTION_ONE_IN).min(kept.meta.config.segment_age_max_ms.unwrap_or(u64::MAX))
         };
@@ -103,7 +112,7 @@ impl Layout {
                 _ if corrupt.contains(&placed.file) => Kind::Corrupt,
                 _ if expiring_ms.is_some_and(|ms| newest_ms < ms) => Kind::Expiring,
                 bytes if catalog.is_legacy(placed.file) && bytes >= bytes_max / LEGACY_ONE_IN => Kind::Legacy,
-                bytes if bytes < short_bytes => Kind::Short,
+                _ if is_short(&placed.run) => Kind::Short,
                 _ => Kind::Long,
             };
             let (window, is_dirty) =

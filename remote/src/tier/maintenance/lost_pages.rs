@@ -48,6 +48,7 @@ fn placeholder(file: FileNumber, bytes: u64) -> PagedRun {
         min_timestamp_ms: 0,
         max_timestamp_ms: 0,
         bytes: 0,
+        savings: Default::default(),
         records: 0,
     };
     PagedRun { object: ObjectMeta { file, bytes, footer_position: 0, crc: 0, created_ms: 0 }, run }

@@ -16,7 +16,7 @@ use std::ops::Range;
 use thalweg::PartitionId;
 use thalweg::detail::FileNumber;
 
-use super::layout::{Item, Kind, Layout};
+use super::layout::{Item, Kind, Layout, weight};
 use crate::tier::config::TierConfig;
 use crate::tier::lifetime::Lifetime;
 use crate::tier::manifest::catalog::Placed;
@@ -121,7 +121,8 @@ pub(super) fn plan<I: Iterator<Item = Layout>>(
             .zip(&mut moves)
             .for_each(|(item, moves)| *moves |= item.can_move() && is_emptied(item));
         for (at, piece) in pieces(&layout, &moves) {
-            match at < own_before || piece.bytes() >= config.object_bytes_max / OWN_ONE_IN {
+            let weight: u64 = piece.runs.iter().map(|it| weight(&it.run)).sum();
+            match at < own_before || weight >= config.object_bytes_max / OWN_ONE_IN {
                 true => objects.push(vec![piece]),
                 false => {
                     short.push(((layout.lifetime, layout.expires.then_some(layout.items[at].window)), piece))

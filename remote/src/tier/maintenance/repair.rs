@@ -12,7 +12,7 @@ use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, Placed};
 use crate::tier::manifest::edit::{Change, TieredPartition, TieredRun, object_name};
-use crate::tier::upload::object::{BuiltObject, build_object, send};
+use crate::tier::upload::object::{BuildOptions, BuiltObject, build_object, send};
 use crate::tier::upload::plan::{Part, Plan};
 
 /// An object's runs in the root, by the ids of their partitions.
@@ -69,9 +69,10 @@ pub(super) async fn replace(
 /// Uploads a plan in place of an object, as several objects if it is large.
 async fn send_instead(cx: &Context, file: FileNumber, mut plan: Plan, old: &Runs) -> Result<bool, TierError> {
     let (names, mut changes, mut records) = (cx.object_names().await?, Vec::new(), BTreeMap::new());
+    let mut options = BuildOptions::new(cx);
+    options.compresses |= old.values().any(|(_, it)| it.run.unpacked_bytes() > it.run.bytes);
     while !plan.is_empty() {
-        let BuiltObject { image, unfinished } =
-            build_object(&cx.log, &plan, cx.config.object_bytes_max).await;
+        let BuiltObject { image, unfinished } = build_object(&cx.log, &plan, options).await;
         let Some(image) = image.filter(|_| unfinished.iter().all(|(_, error)| error.is_none())) else {
             return Ok(false);
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use thalweg::detail::{FileNumber, ShardId};
 use thalweg::internal::KeyFilter;
 use thalweg::internal::manifest::SegmentKind;
-use thalweg::internal::record::cut_before;
+use thalweg::internal::record::{cut_before, stored_codec};
 use thalweg::internal::segment::{Run, SegmentImage};
 use thalweg::{BatchView, Offset, PartitionId};
 
@@ -102,6 +102,7 @@ pub(super) struct Rewrite<'a> {
     store: Arc<dyn ObjectStore>,
     names: &'a ObjectNames,
     bytes_max: usize,
+    compresses: bool,
     created_ms: Option<i64>,
     image: SegmentImage,
     partitions: Vec<u32>,
@@ -124,8 +125,9 @@ impl<'a> Rewrite<'a> {
             store: cx.store.clone(),
             names,
             bytes_max: bytes_max as usize,
+            compresses: cx.compresses(),
             created_ms: merged_created_ms(stretches.iter().flat_map(|it| &it.runs)),
-            image: empty_image(bytes_max.min(bytes) as usize),
+            image: empty_image(bytes_max.min(bytes) as usize, cx.compresses()),
             partitions: Vec::new(),
             made: Rewritten { stretches: Vec::new(), objects: Vec::new() },
         }
@@ -178,7 +180,7 @@ impl<'a> Rewrite<'a> {
                         kept.map_err(|it| corrupt(&*store, &object_name(object.file), &it.to_string()))?;
                     has_changed |= kept.as_ref().is_none_or(|kept| kept.header() != whole.header());
                     if let Some(batch) = kept {
-                        self.add_batch(&stretch, &batch).await?;
+                        self.add_batch(&stretch, &batch, stored_codec(&whole).is_some()).await?;
                     }
                 }
             }
@@ -193,16 +195,21 @@ impl<'a> Rewrite<'a> {
         self.partitions.push(stretch.partition);
     }
 
-    async fn add_batch(&mut self, stretch: &Stretch, batch: &BatchView) -> Result<(), StoreError> {
+    async fn add_batch(
+        &mut self,
+        stretch: &Stretch,
+        batch: &BatchView,
+        was_packed: bool,
+    ) -> Result<(), StoreError> {
         // The part of the run before the cut must have some offsets.
         if self.image.batch_bytes() >= self.bytes_max && batch.base_offset() > stretch.offsets.start {
             self.image.end_run(batch.base_offset());
-            self.send(empty_image(self.bytes_max)).await?;
+            self.send(empty_image(self.bytes_max, self.compresses)).await?;
             self.begin_run(stretch, batch.base_offset());
         }
         match batch.header().partition == stretch.id {
-            true => self.image.add(batch),
-            false => self.image.add(&with_id(batch, stretch.id)),
+            true => self.image.add(batch, was_packed),
+            false => self.image.add(&with_id(batch, stretch.id), was_packed),
         }
         Ok(())
     }

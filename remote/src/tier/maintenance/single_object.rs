@@ -7,6 +7,7 @@ use std::ops::{Range, RangeInclusive};
 use thalweg::Offset;
 use thalweg::detail::ShardId;
 use thalweg::internal::manifest::SegmentKind;
+use thalweg::internal::record::stored_codec;
 
 use super::multipart::{self, Intent, Session};
 use super::rewrite::{Stretch, merged_created_ms};
@@ -22,8 +23,8 @@ use crate::tier::read::ranges;
 use crate::tier::upload::object::{Uploaded, empty_image, send};
 use crate::{memory, stretches};
 
-/// The size at which a partition gets a further object. Writing or checking an object holds its index in
-/// memory: 12 MiB at this size.
+/// The unpacked size at which a partition gets a further object. Writing or checking an object holds its
+/// index in memory: up to 12 MiB at this size.
 const SINGLE_BYTES_MAX: u64 = 16 << 30;
 
 /// The consecutive runs of a partition that become one object. There is at least one run.
@@ -31,6 +32,7 @@ struct Single {
     partition: u32,
     runs: Vec<(ObjectMeta, Placed)>,
     bytes: u64,
+    unpacked_bytes: u64,
     /// The offsets that the object covers.
     offsets: Range<Offset>,
 }
@@ -48,20 +50,23 @@ fn pick(catalog: &Catalog, partitions: RangeInclusive<u32>, bytes_max: u64) -> V
     for (partition, kept) in catalog.partitions.range(partitions) {
         for placed in kept.runs.iter().take_while(|it| !catalog.is_page(it)) {
             let (run, bytes) = ((catalog.objects[&placed.file].meta, *placed), placed.run.bytes);
+            let unpacked_bytes = placed.run.unpacked_bytes();
             // A partition gets a new id in a recovery, and all batches of a run must have the same id.
             let takes_it = |last: &&mut Single| {
                 (last.partition, last.runs[0].1.run.partition) == (*partition, placed.run.partition)
-                    && last.bytes + bytes <= bytes_max
+                    && last.unpacked_bytes + unpacked_bytes <= bytes_max
             };
             match singles.last_mut().filter(takes_it) {
                 Some(last) => {
                     last.runs.push(run);
                     last.bytes += bytes;
+                    last.unpacked_bytes += unpacked_bytes;
                 }
                 None => singles.push(Single {
                     partition: *partition,
                     runs: vec![run],
                     bytes,
+                    unpacked_bytes,
                     offsets: Range::default(),
                 }),
             }
@@ -162,7 +167,8 @@ async fn copy(
     mut session: Option<&mut Session>,
 ) -> Result<Uploaded, TierError> {
     let (store, at_once) = (&*cx.store, cx.config.uploads_max as usize);
-    let (mut image, mut bytes, mut crc) = (empty_image(PART_BYTES.min(single.bytes as usize)), 0, 0);
+    let mut image = empty_image(PART_BYTES.min(single.bytes as usize), cx.compresses());
+    let (mut bytes, mut crc) = (0, 0);
     let mut counted = |part: Vec<u8>| {
         (bytes, crc) = (bytes + part.len() as u64, stretches::checksum_on(crc, &part));
         memory::share(part)
@@ -171,8 +177,10 @@ async fn copy(
     image.begin_run(single.runs[0].1.run.partition, offsets.start);
     for (object, Placed { run, .. }) in &single.runs {
         for entries in ranges::index(store, object, run).await?.chunk_by(ranges::are_near) {
-            for batch in ranges::batches(store, object.file, run.partition, entries).await? {
-                image.add(&batch);
+            for entry in ranges::entries(store, object.file, run.partition, entries).await? {
+                for batch in ranges::unpack(store, object.file, &entry).await? {
+                    image.add(&batch, stored_codec(&batch).is_some());
+                }
                 let whole_parts = image.held_bytes() / PART_BYTES * PART_BYTES;
                 if let Some(session) = session.as_mut().filter(|_| whole_parts > 0) {
                     let front = image.take_front(whole_parts, memory::take(PART_BYTES + PART_BYTES / 8));

@@ -1,5 +1,5 @@
 //! Reads the runs that maintenance copies: short runs with a few requests per object, and long runs as a
-//! stream.
+//! stream. It unpacks one index entry at a time, so its memory does not depend on how far records shrink.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::BatchView;
 use thalweg::detail::FileNumber;
-use thalweg::internal::segment::{IndexEntry, Run};
+use thalweg::internal::segment::{CheckedEntry, IndexEntry, Run};
 
 use super::rewrite::Stretch;
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
@@ -20,9 +20,9 @@ const GAP_BYTES: u64 = 64 << 10;
 /// A longer run is not held in memory as a whole.
 const RUN_BYTES_MAX: u64 = 8 << 20;
 
-/// The batches of short runs, by their object and their first index entry.
+/// The entries of short runs, by their object and their first index entry.
 #[derive(Default)]
-pub(super) struct Sources(BTreeMap<(FileNumber, u32), Vec<BatchView>>);
+pub(super) struct Sources(BTreeMap<(FileNumber, u32), Vec<CheckedEntry>>);
 
 impl Sources {
     /// Reads the short runs of these stretches, from several objects at a time.
@@ -53,6 +53,7 @@ impl Sources {
             self.0.get(&(object.file, run.first_entry)).cloned()
         };
         let entries = if held.is_some() { Vec::new() } else { ranges::index(store, object, run).await? };
+        let held = held.unwrap_or_default().into_iter();
         Ok(RunReader { store, file: object.file, run: *run, held, entries, done: 0 })
     }
 }
@@ -62,18 +63,21 @@ pub(super) struct RunReader<'a> {
     store: &'a dyn ObjectStore,
     file: FileNumber,
     run: Run,
-    held: Option<Vec<BatchView>>,
+    held: std::vec::IntoIter<CheckedEntry>,
     entries: Vec<IndexEntry>,
     done: usize,
 }
 
 impl RunReader<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchView>>, StoreError> {
-        let Some(near) = self.entries[self.done..].chunk_by(ranges::are_near).next() else {
-            return Ok(self.held.take());
-        };
-        self.done += near.len();
-        ranges::batches(self.store, self.file, self.run.partition, near).await.map(Some)
+        if self.held.len() == 0
+            && let Some(near) = self.entries[self.done..].chunk_by(ranges::are_near).next()
+        {
+            self.done += near.len();
+            self.held = ranges::entries(self.store, self.file, self.run.partition, near).await?.into_iter();
+        }
+        let Some(entry) = self.held.next() else { return Ok(None) };
+        ranges::unpack(self.store, self.file, &entry).await.map(Some)
     }
 }
 
@@ -82,7 +86,7 @@ async fn read_runs(
     store: &dyn ObjectStore,
     object: ObjectMeta,
     mut runs: Vec<Run>,
-) -> Result<BTreeMap<(FileNumber, u32), Vec<BatchView>>, StoreError> {
+) -> Result<BTreeMap<(FileNumber, u32), Vec<CheckedEntry>>, StoreError> {
     runs.sort_unstable_by_key(|run| run.first_entry);
     let range = index_range(&object, &runs[0]).start..index_range(&object, &runs[runs.len() - 1]).end;
     let decode = |bytes: Bytes| -> Result<Vec<(Run, IndexEntry)>, String> {
@@ -98,16 +102,16 @@ async fn read_runs(
     let is_near = |a: &(Run, IndexEntry), b: &(Run, IndexEntry)| {
         b.1.position.checked_sub(bytes_of(&a.1).end).is_some_and(|gap| gap <= GAP_BYTES)
     };
-    let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut checked: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for near in Vec::from_iter(entries.chunk_by(is_near)) {
         let range = near[0].1.position..bytes_of(&near[near.len() - 1].1).end;
-        let check = |bytes: Bytes| -> Result<Vec<Vec<BatchView>>, String> {
+        let check = |bytes: Bytes| -> Result<Vec<CheckedEntry>, String> {
             near.iter().map(|(run, entry)| cut(&bytes, range.start, run.partition, entry)).collect()
         };
         let found = ranges::read(store, object.file, range.clone(), check).await?;
         for ((run, _), found) in near.iter().zip(found) {
-            batches.entry((object.file, run.first_entry)).or_default().extend(found);
+            checked.entry((object.file, run.first_entry)).or_default().push(found);
         }
     }
-    Ok(batches)
+    Ok(checked)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg::detail::FileNumber;
 use thalweg::internal::RemoteFrom;
-use thalweg::internal::record::{AgeRule, is_ahead};
+use thalweg::internal::record::{AgeRule, Size, is_ahead};
 use thalweg::internal::segment::Run;
 use thalweg::{Offset, PartitionId};
 
@@ -44,6 +44,13 @@ impl PartitionEntry {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.runs.iter().map(|placed| placed.run.bytes).sum()
+    }
+
+    /// Its bytes in the store, before and after compression.
+    #[must_use]
+    pub fn size(&self) -> Size {
+        let unpacked_bytes = self.runs.iter().map(|placed| placed.run.unpacked_bytes()).sum();
+        Size { bytes: self.bytes(), unpacked_bytes }
     }
 }
 
@@ -124,6 +131,12 @@ impl Catalog {
     #[must_use]
     pub fn object_bytes(&self) -> u64 {
         self.objects.values().map(|object| object.meta.bytes).sum::<u64>() + self.paged_bytes
+    }
+
+    /// The bytes of all partitions' batches before compression.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> u64 {
+        self.partitions.values().flat_map(|kept| &kept.runs).map(|placed| placed.run.unpacked_bytes()).sum()
     }
 
     /// The number of a partition's runs, including those in index pages. Each is in another object.

@@ -1,12 +1,12 @@
 //! The parts of formats 2 and 3 of the remote manifest. A number is stored as its difference from a similar
-//! one, so a run takes about 17 bytes, and 5 more with a spread.
+//! one, so a run takes about 17 bytes, 5 more with a spread, and 2 more if it is compressed.
 //!
 //! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
 use std::ops::Range;
 
 use thalweg::detail::FileNumber;
-use thalweg::internal::record::Spread;
+use thalweg::internal::record::{Savings, Spread};
 use thalweg::internal::segment::Run;
 use thalweg::internal::wire::{Fields, Malformed, push_uvarint, zigzag};
 use thalweg::{Offset, PartitionId};
@@ -30,7 +30,7 @@ struct Previous {
 #[derive(Default)]
 pub(super) struct Encoder {
     pub out: Vec<u8>,
-    /// Whether a run has a spread, or a partition has dropped tombstones.
+    /// Whether a run has a spread or savings, or a partition needs that format.
     pub needs_format_3: bool,
     previous: Previous,
 }
@@ -81,8 +81,9 @@ impl Encoder {
         let offsets = run.end_offset.0 - run.base_offset.0;
         self.previous.written_as = self.difference(run.partition.0.into(), self.previous.written_as);
         self.difference(run.first_entry.into(), self.previous.entry_end);
-        self.number(u64::from(run.spread.0) << 32 | u64::from(run.entry_count));
-        self.needs_format_3 |= run.spread.is_known();
+        let extra = u64::from(run.savings.0) << 16 | u64::from(run.spread.0);
+        self.number(extra << 32 | u64::from(run.entry_count));
+        self.needs_format_3 |= extra > 0;
         self.difference(run.base_offset.0, self.previous.offset_end);
         self.number(offsets);
         self.difference(min, self.previous.timestamp);
@@ -261,10 +262,8 @@ impl<'a> Decoder<'a> {
         self.previous.written_as = self.difference(self.previous.written_as)?;
         let first_entry = narrow(self.difference(self.previous.entry_end)?)?;
         let packed = self.number()?;
-        let entry_count = packed as u32;
-        let spread = u16::try_from(packed >> 32);
-        let spread = spread.map_err(|_| Malformed::Impossible { field: "run spread", value: packed })?;
-        self.needs_format_3 |= Spread(spread).is_known();
+        let (entry_count, extra) = (packed as u32, packed >> 32);
+        self.needs_format_3 |= extra > 0;
         let (base, offsets) = (self.difference(self.previous.offset_end)?, self.number()?);
         let min = self.difference(self.previous.timestamp)?;
         self.previous.timestamp = self.difference(min)?;
@@ -279,8 +278,9 @@ impl<'a> Decoder<'a> {
             end_offset: Offset(self.previous.offset_end),
             min_timestamp_ms: min.cast_signed(),
             max_timestamp_ms: self.previous.timestamp.cast_signed(),
-            spread: Spread(spread),
+            spread: Spread(extra as u16),
             bytes: self.number()?,
+            savings: Savings((extra >> 16) as u16),
             records: self.difference(offsets)?,
         })
     }

@@ -53,7 +53,7 @@ pub struct TieredPartition {
 
 impl TieredPartition {
     pub(super) fn needs_format_3(&self) -> bool {
-        self.tombstones_end > Offset(0) || !self.cursors.is_empty()
+        self.tombstones_end > Offset(0) || !self.cursors.is_empty() || self.config.compress
     }
 }
 
@@ -227,6 +227,7 @@ fn read_run(fields: &mut Fields<'_>) -> Result<TieredRun, Malformed> {
         min_timestamp_ms: fields.i64("run min_timestamp")?,
         max_timestamp_ms: fields.i64("run max_timestamp")?,
         bytes: fields.u64("run bytes")?,
+        savings: Default::default(),
         records: fields.u64("run records")?,
     };
     if run.end_offset < run.base_offset {
@@ -339,6 +340,7 @@ pub(crate) mod tests {
             min_timestamp_ms: base as i64,
             max_timestamp_ms: end as i64,
             bytes: 10 * (end - base),
+            savings: Default::default(),
             records: end - base,
         };
         TieredRun { partition, run }

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use thalweg::PartitionId;
 use thalweg::detail::FileNumber;
-use thalweg::internal::record::Oldest;
+use thalweg::internal::record::{Oldest, Savings};
 use thalweg::internal::segment::Run;
 use thalweg::internal::wire::{Malformed, check_crc};
 
@@ -96,6 +96,7 @@ pub(crate) fn summarize(runs: &[PagedRun]) -> Option<Run> {
         max_timestamp_ms: newest_ms,
         spread: oldest.spread(newest_ms),
         bytes: runs.iter().map(|it| it.run.bytes).sum(),
+        savings: Savings::of(runs.iter().map(|it| it.run.savings.bytes()).fold(0, u64::saturating_add)),
         records: runs.iter().map(|it| it.run.records).sum(),
     })
 }

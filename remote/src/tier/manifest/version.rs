@@ -1,7 +1,7 @@
 //! One version of the root, in any format. Format 2 has the header of [format 1](super::edit), with
-//! `first_epoch` in place of `count`. A version has format 3 if one of its runs has a spread: its objects
-//! then have bytes of format version 4, which earlier releases must not read. So has one that records dropped
-//! tombstones, or cursors.
+//! `first_epoch` in place of `count`. A version has format 3 if one of its runs has a spread, as every
+//! compressed run has: its objects then have bytes of format version 4, which earlier releases must not read.
+//! So has one that records dropped tombstones, cursors or the setting `compress`.
 
 use thalweg::internal::wire::{Fields, Malformed, check_crc};
 

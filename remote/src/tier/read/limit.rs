@@ -1,7 +1,7 @@
 //! The rate limit on remote reads while commits are active: `tier.read_bytes_per_core_s`.
 //!
-//! These reads do not use the disk, but receiving and checking their bytes takes cores that producers need.
-//! The engine's I/O scheduler decides when the limit applies, and the rate below which it may not go.
+//! These reads do not use the disk, but receiving, checking and unpacking their bytes takes cores that
+//! producers need. The engine's I/O scheduler decides when the limit applies, and its lowest rate.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use thalweg::detail::FileNumber;
-use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
+use thalweg::internal::segment::{CheckedEntry, ENTRY_BYTES, IndexEntry, Run};
 use thalweg::{BatchView, PartitionId};
 
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
@@ -134,22 +134,35 @@ pub(crate) async fn batches_before(
     end: thalweg::Offset,
 ) -> Result<Vec<BatchView>, StoreError> {
     let entry = Vec::from_iter(index(store, object, run).await?.into_iter().find(|it| it.end_offset >= end));
-    batches(store, object.file, run.partition, &entry).await
+    match entries(store, object.file, run.partition, &entry).await?.first() {
+        Some(entry) => unpack(store, object.file, entry).await,
+        None => Ok(Vec::new()),
+    }
 }
 
-/// The batches of entries that follow each other, each checked.
-pub(crate) async fn batches(
+/// Reads and checks entries that follow each other.
+pub(crate) async fn entries(
     store: &dyn ObjectStore,
     file: FileNumber,
     partition: PartitionId,
     entries: &[IndexEntry],
-) -> Result<Vec<BatchView>, StoreError> {
+) -> Result<Vec<CheckedEntry>, StoreError> {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(Vec::new()) };
-    let all = |bytes: Bytes| cut_all(&bytes, first.position, partition, entries);
+    let all = |bytes: Bytes| entries.iter().map(|it| cut(&bytes, first.position, partition, it)).collect();
     read(store, file, first.position..last.position + u64::from(last.bytes), all).await
 }
 
-/// As [`cut`], for several entries.
+/// The batches of an entry. It lets other tasks run first: one request may bring seconds of unpacking.
+pub(crate) async fn unpack(
+    store: &dyn ObjectStore,
+    file: FileNumber,
+    entry: &CheckedEntry,
+) -> Result<Vec<BatchView>, StoreError> {
+    tokio::task::yield_now().await;
+    entry.batches().map_err(|error| corrupt(store, &object_name(file), &error.to_string()))
+}
+
+/// The batches of several entries, out of the bytes of an object from `start` on.
 pub(crate) fn cut_all(
     bytes: &[u8],
     start: u64,
@@ -158,21 +171,21 @@ pub(crate) fn cut_all(
 ) -> Result<Vec<BatchView>, String> {
     let mut batches = Vec::new();
     for entry in entries {
-        batches.extend(cut(bytes, start, partition, entry)?);
+        batches.extend(cut(bytes, start, partition, entry)?.batches().map_err(|error| error.to_string())?);
     }
     Ok(batches)
 }
 
-/// The batches of an entry, out of the bytes of an object from `start` on.
+/// Checks an entry, out of the bytes of an object from `start` on.
 pub(crate) fn cut(
     bytes: &[u8],
     start: u64,
     partition: PartitionId,
     entry: &IndexEntry,
-) -> Result<Vec<BatchView>, String> {
+) -> Result<CheckedEntry, String> {
     let range = entry.position..entry.position.saturating_add(entry.bytes.into());
     let piece = within(bytes, start, range).ok_or("the object's index refers to bytes that were not read")?;
-    read_entry(entry, partition, piece).map_err(|error| error.to_string())
+    CheckedEntry::new(entry, partition, piece).map_err(|error| error.to_string())
 }
 
 /// A range of an object, cut from `bytes`, which begin at position `start` in the object.

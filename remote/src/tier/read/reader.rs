@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use thalweg::internal::record::TimeRange;
+use thalweg::internal::record::{Size, TimeRange};
 use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog};
 use thalweg::{BatchView, Offset, PartitionId};
@@ -22,7 +22,7 @@ use self::ahead::ends_read;
 use super::cache::{Index, Need, ObjectCache, ReadError};
 use super::demand::Demand;
 use super::limit::ReadLimit;
-use super::ranges::{self, bytes_of};
+use super::ranges;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
 use crate::tier::error::corrupt;
@@ -116,8 +116,8 @@ impl RemoteLog for Reader {
         });
     }
 
-    fn stored_bytes(&self, partition: PartitionId) -> u64 {
-        self.0.runs.catalog.read().of_id(partition).map_or(0, PartitionEntry::bytes)
+    fn stored_size(&self, partition: PartitionId) -> Size {
+        self.0.runs.catalog.read().of_id(partition).map(PartitionEntry::size).unwrap_or_default()
     }
 
     fn newest_ms(&self, partition: PartitionId) -> i64 {
@@ -292,7 +292,8 @@ impl Reader {
         let small = in_pieces(piece, SMALL_BYTES_MAX).find(|entries| has_start(entries)).unwrap_or(piece);
         // What a fetch leaves of a piece must stay in the cache until the next one.
         let may_stay = 2 * self.demand().readers() * self.piece_bytes() <= self.0.cache.capacity();
-        let is_whole = ahead.is_some() && (may_stay || 2 * u64::from(fetch.bytes_max()) >= bytes_of(piece))
+        let unpacked_bytes: u64 = piece.iter().map(|entry| u64::from(entry.unpacked_bytes_max())).sum();
+        let is_whole = ahead.is_some() && (may_stay || 2 * u64::from(fetch.bytes_max()) >= unpacked_bytes)
             || self.0.cache.has(part.file, &[range_of(piece)])
             || self.shared_blocks(&object, &part.run, piece).is_some();
         let entries = if is_whole { piece } else { small };
@@ -327,6 +328,11 @@ impl Reader {
         let range = range_of(wanted);
         let check = |bytes: Bytes| ranges::cut_all(&bytes, range.start, run.partition, wanted);
         let batches = self.0.cache.decode(object.meta.file, range.clone(), &within, need, check).await?;
+        // Unpacking takes cores as receiving does, and the requests have counted only the stored bytes.
+        let unpacked_bytes: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+        if need.is_limited && unpacked_bytes > range.end - range.start {
+            self.0.cache.limit.take(unpacked_bytes - (range.end - range.start)).await;
+        }
         Ok(take_batches(batches, from, bytes_max))
     }
 

@@ -270,7 +270,7 @@ async fn read_run(
     let mut entries = ranges::index(store, object, run).await?;
     entries.retain(|entry| entry.end_offset > start);
     for near in entries.chunk_by(ranges::are_near) {
-        ranges::batches(store, object.file, run.partition, near).await?;
+        ranges::entries(store, object.file, run.partition, near).await?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use thalweg::{FetchError, FetchOptions, Log, Partition, PartitionId};
 
 use super::plan::{Part, Plan, buffer_bytes};
 use crate::store::{ObjectStore, PutOutcome, StoreError, put_if_absent};
+use crate::tier::context::Context;
 use crate::tier::error::corrupt;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::tier::names::ObjectIdentity;
@@ -36,14 +37,35 @@ pub(crate) struct BuiltObject {
     pub unfinished: Vec<(PartitionId, Option<FetchError>)>,
 }
 
+/// How objects are built from the log.
+#[derive(Clone, Copy)]
+pub(crate) struct BuildOptions {
+    /// The usual size of an object.
+    bytes_max: u64,
+    /// An object takes no further batch at this size, even if its plan has more.
+    stop_bytes: usize,
+    pub compresses: bool,
+}
+
+impl BuildOptions {
+    pub(crate) fn new(cx: &Context) -> BuildOptions {
+        let bytes_max = cx.config.object_bytes_max;
+        BuildOptions { bytes_max, stop_bytes: OBJECT_BYTES_LIMIT, compresses: cx.compresses() }
+    }
+
+    pub(crate) fn stop_at(&mut self, bytes: u64) {
+        self.stop_bytes = bytes.min(OBJECT_BYTES_LIMIT as u64) as usize;
+    }
+}
+
 /// An empty object with capacity for about `bytes` and a footer.
-pub(crate) fn empty_image(bytes: usize) -> SegmentImage {
-    SegmentImage::within(memory::take(bytes + FETCH_BYTES as usize))
+pub(crate) fn empty_image(bytes: usize, compresses: bool) -> SegmentImage {
+    SegmentImage::within(memory::take(bytes + FETCH_BYTES as usize), compresses)
 }
 
 /// Reads a plan's records from the log.
-pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> BuiltObject {
-    let mut image = empty_image(buffer_bytes(plan, bytes_max) as usize);
+pub(crate) async fn build_object(log: &Log, plan: &Plan, options: BuildOptions) -> BuiltObject {
+    let mut image = empty_image(buffer_bytes(plan, options.bytes_max) as usize, options.compresses);
     let mut unfinished = Vec::new();
     for part in plan {
         // The partition may have been deleted and recreated since planning.
@@ -53,7 +75,7 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> Buil
             unfinished.push((part.partition, None));
             continue;
         };
-        match add_part(&partition, part, &mut image).await {
+        match add_part(&partition, part, &mut image, options.stop_bytes).await {
             Ok(true) => {}
             Ok(false) => unfinished.push((part.partition, None)),
             Err(error) => {
@@ -66,13 +88,18 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> Buil
 }
 
 /// Adds the batches that start within a part. Returns whether all of them were added.
-async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) -> Result<bool, FetchError> {
+async fn add_part(
+    partition: &Partition,
+    part: &Part,
+    image: &mut SegmentImage,
+    stop_bytes: usize,
+) -> Result<bool, FetchError> {
     let options = FetchOptions { bytes_max: FETCH_BYTES, for_history: true, ..FetchOptions::default() };
     let (mut at, mut begun) = (part.from, false);
     // Offsets that a repair or compaction emptied belong to the following run.
     let mut base = part.from;
     let outcome = 'all: loop {
-        if at >= part.to || image.batch_bytes() >= OBJECT_BYTES_LIMIT {
+        if at >= part.to || image.batch_bytes() >= stop_bytes {
             break Ok(at >= part.to);
         }
         let fetched = match partition.fetch(at, options).await {
@@ -95,7 +122,9 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
             if batch.header().record_count == 0 && batch.base_offset() < part.from {
                 continue;
             }
-            if image.batch_bytes() > 0 && image.batch_bytes() + batch.bytes().len() > OBJECT_BYTES_LIMIT {
+            let bytes = image.batch_bytes();
+            if bytes >= stop_bytes || (begun || bytes > 0) && bytes + batch.bytes().len() > OBJECT_BYTES_LIMIT
+            {
                 at = at.max(batch.base_offset());
                 break 'all Ok(false);
             }
@@ -106,7 +135,7 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
                 image.begin_run(partition.id(), base.min(batch.base_offset()));
                 begun = true;
             }
-            image.add(batch);
+            image.add(batch, false);
             next = batch.end_offset();
         }
         if next <= at {

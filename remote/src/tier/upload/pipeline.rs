@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
-use super::object::{BuiltObject, Uploaded, build_object, send};
+use super::object::{BuildOptions, BuiltObject, Uploaded, build_object, send};
 use super::plan::Plan;
 use crate::store::StoreError;
 use crate::tier::context::Context;
@@ -43,6 +43,7 @@ pub(crate) struct UploadPipeline<'a> {
     cx: &'a Context,
     names: &'a ObjectNames,
     kind: SegmentKind,
+    pub(crate) options: BuildOptions,
     /// Plans that have not been started.
     waiting: VecDeque<(ShardId, Plan)>,
     /// After this time no plan is started, provided that an upload has succeeded.
@@ -81,6 +82,7 @@ impl<'a> UploadPipeline<'a> {
             cx,
             names,
             kind,
+            options: BuildOptions::new(cx),
             waiting: plans.into(),
             until: within.map(|within| Instant::now() + within),
             progressed: false,
@@ -186,8 +188,7 @@ impl<'a> UploadPipeline<'a> {
                 part.cut |=
                     self.cx.shared.roles.as_ref().is_some_and(|it| part.from < it.restated_from(&part.name));
             }
-            let (log, store, bytes_max) =
-                (self.cx.log.clone(), self.cx.store.clone(), self.cx.config.object_bytes_max);
+            let (log, store, options) = (self.cx.log.clone(), self.cx.store.clone(), self.options);
             let identity = self.names.next(shard, self.kind);
             self.started.push(plan.iter().map(|part| part.partition).collect());
             // Take permits in plan order, not as objects are built: an object is useless without its
@@ -198,7 +199,7 @@ impl<'a> UploadPipeline<'a> {
                     if let Ok(slot) = free { Ok(slot) } else { slots.clone().acquire_owned().await }
                 };
                 let (slot, BuiltObject { image, mut unfinished }) =
-                    tokio::join!(slot, build_object(&log, &plan, bytes_max));
+                    tokio::join!(slot, build_object(&log, &plan, options));
                 let mut uploaded = None;
                 if slot.is_err() {
                     unfinished.extend(plan.iter().map(|part| (part.partition, None)));

@@ -27,7 +27,7 @@ pub(crate) struct Part {
     pub to: Offset,
     /// Whether this continues a part in the previous object, so that `from` may be inside a batch.
     pub cut: bool,
-    /// An estimate of its size.
+    /// An estimate of the most bytes that it takes.
     pub bytes: u64,
 }
 
@@ -66,6 +66,8 @@ pub(crate) fn retain_due(
 /// Distributes a shard's backlog over at most `objects_max` objects of about `bytes_max`, starting with the
 /// partition after `last`. Each object comes with the value of `last` for the next round, in case this round
 /// ends with that object.
+///
+/// It counts unpacked bytes. Those bound an object's memory, whether its records shrink or not.
 pub(crate) fn plan(
     mut untiered: Vec<UploadBacklog>,
     lifetimes: &Lifetimes,
@@ -77,7 +79,7 @@ pub(crate) fn plan(
     let mut plans: Vec<(Plan, PartitionId)> = Vec::new();
     // For each lifetime, the object that takes short runs, and its room.
     let mut shared: BTreeMap<Option<Lifetime>, (usize, u64)> = BTreeMap::new();
-    'full: for UploadBacklog { partition, name, from, to, bytes } in untiered {
+    'full: for UploadBacklog { partition, name, from, to, unpacked_bytes: bytes, .. } in untiered {
         let (is_short, lifetime) = (bytes < bytes_max / OWN_ONE_IN, lifetimes.get(&partition).copied());
         let part =
             |at, to, bytes| Part { partition, name: name.clone(), from: at, to, cut: at > from, bytes };
@@ -123,7 +125,14 @@ mod tests {
 
     fn untiered(partition: u32, from: u64, to: u64, bytes: u64) -> UploadBacklog {
         let name = "p".into();
-        UploadBacklog { partition: PartitionId(partition), name, from: Offset(from), to: Offset(to), bytes }
+        UploadBacklog {
+            partition: PartitionId(partition),
+            name,
+            from: Offset(from),
+            to: Offset(to),
+            bytes,
+            unpacked_bytes: bytes,
+        }
     }
 
     /// Partitions from 10 on have a retention.
@@ -161,6 +170,12 @@ mod tests {
         check(&[untiered(1, 0, 24, 240)], 2, &[&[(1, 0, 8)], &[(1, 8, 16)]]);
         let all = [untiered(1, 0, 1, 5), untiered(2, 0, 3, 30), untiered(3, 0, 1, 5)];
         check(&all, 9, &[&[(1, 0, 1), (3, 0, 1)], &[(2, 0, 3)]]);
+    }
+
+    #[test]
+    fn records_that_are_compressed_on_disk_count_unpacked() {
+        let packed = UploadBacklog { bytes: 2, ..untiered(1, 0, 20, 200) };
+        check(&[packed], 9, &[&[(1, 0, 10)], &[(1, 10, 20)]]);
     }
 
     #[test]

@@ -7,6 +7,8 @@ use std::time::Duration;
 use thalweg::detail::ShardId;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::manifest::SegmentKind;
+use thalweg::internal::record::Size;
+use thalweg::internal::segment::Run;
 use thalweg::{FetchError, Offset, PartitionId};
 use tokio::time::Instant;
 
@@ -69,6 +71,8 @@ struct RoundPlan {
     partitions: Planned,
     /// The shards of which the round leaves some partitions out. The age of their backlog is not reset.
     incomplete: BTreeSet<usize>,
+    /// The stored bytes at which an object ends early.
+    stop_bytes: u64,
 }
 
 impl Uploader {
@@ -143,7 +147,7 @@ impl Uploader {
             }
         }
         pace.is_saturated.store(is_saturated, Relaxed);
-        round
+        RoundPlan { stop_bytes: window.stop_bytes, ..round }
     }
 
     /// Uploads the records that are due. If `wanted` is given, it instead uploads the partitions that have a
@@ -153,7 +157,7 @@ impl Uploader {
         wanted: Option<&BTreeMap<PartitionId, Offset>>,
     ) -> Result<Round, TierError> {
         let (cx, owned) = (self.cx.clone(), self.cx.owns());
-        let RoundPlan { objects, turns, partitions, incomplete } = self.plan_round(wanted).await;
+        let RoundPlan { objects, turns, partitions, incomplete, stop_bytes } = self.plan_round(wanted).await;
         if objects.is_empty() {
             return Ok(Round::Idle);
         } else if !owned {
@@ -167,13 +171,16 @@ impl Uploader {
         let names = cx.object_names().await?;
         let mut pipeline =
             UploadPipeline::start(&cx, &names, objects, SegmentKind::Shared, Some(START_WITHIN));
+        pipeline.options.stop_at(stop_bytes);
         // Retry the first part of partitions that failed last time, but do not start their later parts.
         pipeline.blocked.clone_from(&self.turns.unread);
-        let (began, mut bytes, mut sent_at) = (Instant::now(), 0, Instant::now());
+        let (began, mut size, mut sent_at) = (Instant::now(), Size::default(), Instant::now());
         while let Some(completed) = pipeline.next().await {
             let (uploaded, metadata) = (&completed.uploaded, self.metadata());
             let new_bytes: u64 = uploaded.iter().map(|it| it.object.bytes).sum();
-            (bytes, sent_at) = (bytes + new_bytes, Instant::now());
+            (size.bytes, sent_at) = (size.bytes + new_bytes, Instant::now());
+            size.unpacked_bytes +=
+                uploaded.iter().flat_map(|it| &it.runs).map(Run::unpacked_bytes).sum::<u64>();
             let ids = BTreeSet::from_iter(uploaded.iter().flat_map(|it| &it.runs).map(|run| run.partition));
             entries.describe(&cx).await;
             let changes = |catalog: &Catalog| {
@@ -204,7 +211,7 @@ impl Uploader {
         self.turns.unread.clone_from(pipeline.unread());
         turns[..pipeline.taken()].iter().for_each(|(shard, last)| self.turns.last[*shard] = *last);
         if progressed {
-            cx.shared.pace.record(bytes, began.elapsed(), sent_at.elapsed());
+            cx.shared.pace.record(size, began.elapsed(), sent_at.elapsed());
             failure = failure.or(self.staged.upload(&cx).await.err());
         }
         let was_empty = !progressed && failure.is_none() && cx.shared.pace.is_saturated.load(Relaxed);
@@ -230,7 +237,10 @@ impl Uploader {
         for found in cx.log.partitions().into_iter().filter(|it| ids.contains(&it.id())) {
             if found.describe().await.is_some_and(|info| info.config.tiered) {
                 let (partition, name, from, to) = (found.id(), found.name().into(), Offset(0), Offset(0));
-                planned.insert(partition, UploadBacklog { partition, name, from, to, bytes: 0 });
+                planned.insert(
+                    partition,
+                    UploadBacklog { partition, name, from, to, bytes: 0, unpacked_bytes: 0 },
+                );
             }
         }
         if planned.is_empty() {

@@ -2,11 +2,11 @@
 
 use thalweg::Offset;
 use thalweg::detail::FileNumber;
-use thalweg::internal::record::Spread;
+use thalweg::internal::record::{Savings, Spread};
 
 use super::*;
 use crate::leases::progress::Progress;
-use crate::tier::manifest::edit::tests::{partition, run};
+use crate::tier::manifest::edit::tests::{object, partition, run};
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::forward::{Request, Response};
 use crate::tier::manifest::model::Model;
@@ -72,6 +72,10 @@ fn the_bytes_are_the_golden_ones() {
     let subscribed = TieredPartition { cursors: cursors.into(), ..partition(1) };
     let with_cursors =
         Version { header: version.header, body: Body::Changes(vec![Change::Partition(subscribed).into()]) };
+    let mut packed = run(1, 0, 5);
+    (packed.run.spread, packed.run.savings) = (Spread(0x1234), Savings::of(1 << 20));
+    let added = Change::Added { object: object(9), runs: vec![packed], replaces: Vec::new() };
+    let with_savings = Version { header: version.header, body: Body::Changes(vec![added.into()]) };
     let all = [
         ("manifest-changes", version.encode().0),
         ("manifest-snapshot", model.snapshot()),
@@ -82,6 +86,7 @@ fn the_bytes_are_the_golden_ones() {
         ("index-page-spreads", spread_page.to_vec()),
         ("manifest-tombstones", with_tombstones.encode().0),
         ("manifest-cursors", with_cursors.encode().0),
+        ("manifest-savings", with_savings.encode().0),
     ];
     let blesses = std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1");
     for (name, bytes) in &all {
@@ -92,19 +97,17 @@ fn the_bytes_are_the_golden_ones() {
         assert_eq!(&std::fs::read(path).unwrap(), bytes, "{name}");
     }
     assert!(!blesses, "the golden files are written: look at the difference, then run without THALWEG_BLESS");
-    assert_eq!(Version::decode(&all[0].1).unwrap().0, version);
+    for (at, version) in
+        [(0, version), (5, with_spreads), (7, with_tombstones), (8, with_cursors), (9, with_savings)]
+    {
+        assert_eq!(Version::decode(&all[at].1).unwrap().0, version);
+    }
     assert_eq!(&page::decode(&meta, &all[2].1).unwrap(), runs);
     assert_eq!(Request::decode(&all[3].1).unwrap().proposals[0].ops, proposals[0].ops);
     assert_eq!(Response::decode(&all[4].1), Ok(response));
-    assert_eq!(Version::decode(&all[5].1).unwrap().0, with_spreads);
     assert_eq!(page::decode(&spread_meta, &all[6].1).unwrap(), spread_runs);
-    assert_eq!(Version::decode(&all[7].1).unwrap().0, with_tombstones);
-    assert_eq!(Version::decode(&all[8].1).unwrap().0, with_cursors);
-    assert_eq!(
-        [0, 5, 7, 8, 2, 6].map(|at| all[at].1[7]),
-        [2, 3, 3, 3, 1, 2],
-        "only new bytes raise the format"
-    );
+    let formats = [0, 5, 7, 8, 9, 2, 6].map(|at| all[at].1[7]);
+    assert_eq!(formats, [2, 3, 3, 3, 3, 1, 2], "only new bytes raise the format");
 }
 
 #[test]
