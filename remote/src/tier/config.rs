@@ -46,8 +46,8 @@ pub struct TierConfig {
     #[serde(with = "auto")]
     pub cache_bytes: u64,
     /// The rate limit for remote reads during commits, for each core without a shard. Raising it raises
-    /// append latency. It counts unpacked bytes. Readers always get the minimum that the
-    /// [`IoPolicy`](thalweg::IoPolicy) guarantees.
+    /// append latency. A scan counts its unpacked bytes, up to 8 times the stored ones. Readers always get
+    /// the minimum that the [`IoPolicy`](thalweg::IoPolicy) guarantees.
     pub read_bytes_per_core_s: u64,
     /// The most bytes on disk that may wait for upload. Backpressure on producers starts at 95%.
     pub backlog_bytes_max: u64,

@@ -170,8 +170,8 @@ impl Tier {
         self.maintain(maintenance::Job::CompactObjects).await
     }
 
-    /// Gives each partition one object of its own: one for each 16 GiB, and another for what came after a
-    /// recovery. Retention drops such an object as a whole.
+    /// Gives each partition one object of its own: one for each 16 GiB unpacked, and another for what came
+    /// after a recovery. Retention drops such an object as a whole.
     ///
     /// # Errors
     /// [`TierError`]. A later call resumes from the uploaded parts, even after a restart, unless garbage

@@ -287,7 +287,7 @@ fn a_read_of_a_time_range_fetches_little_more_than_that_range() {
     let check = |watched: &Watched| {
         let (bytes, requests) = (watched.range_bytes(), watched.count(Operation::GetRange, ""));
         // The objects at both ends, and one that the reader has asked for before it saw the end.
-        assert!((1_000_000..1_050_000 + 3 * PIECE).contains(&bytes), "{bytes} B");
+        assert!((830_000..880_000 + 3 * PIECE).contains(&bytes), "{bytes} B");
         assert!(requests <= 3 * 7, "{requests} requests");
     };
     for end in [time_of(to), at(to)] {

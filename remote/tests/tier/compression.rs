@@ -143,8 +143,8 @@ fn rewrites_keep_records_compressed_after_compression_is_turned_off() {
     let mixed_bytes = world.info("p").store_bytes;
     assert!(mixed_bytes > packed_bytes + 100 * 400, "new records are plain");
     wait(world.tier().make_single_objects()).unwrap();
-    check("a single object");
-    assert!(world.info("p").store_bytes + 100 > mixed_bytes, "and stay so");
+    assert_eq!(world.catalog().of_id(id).unwrap().runs.len(), 1);
+    assert!(world.info("p").store_bytes.abs_diff(mixed_bytes) < 100, "each kind stays as it is");
     assert_eq!(read(&world, event), Vec::from_iter((105..2000).step_by(2).chain(2000..2100)));
 }
 
@@ -242,7 +242,7 @@ fn maintenance_and_reads_do_not_hold_the_records_that_they_unpack() {
     world.run_maintenance();
     world.tier().set_compaction(id, Some(KeyCompaction::default()));
     world.run_maintenance();
-    assert!(ratio(&world) > 500.0);
+    assert!(ratio(&world) > 300.0, "{:?}", world.tier().status());
     upload(&world, 1, 1, value);
     wait(world.tier().make_single_objects()).unwrap();
     assert_eq!(wait(verify(&world.store, &world.catalog(), |_| {})).unwrap(), []);

@@ -136,7 +136,8 @@ fn reads_trims_and_deletion_cover_both_places_across_restarts() {
         (info.log_start, info.local_start, info.store_end),
         (Offset(0), Offset(101), Some(Offset(101)))
     );
-    assert!(info.store_bytes > 101_000 && status(&engine).unwrap().backlog_bytes == 0, "{info:?}");
+    assert!((80_000..info.store_unpacked_bytes).contains(&info.store_bytes));
+    assert!(info.store_unpacked_bytes > 101_000 && status(&engine).unwrap().backlog_bytes == 0, "{info:?}");
     assert_eq!(offsets(&p), Vec::from_iter(0..101));
     p.trim(Offset(100)).wait().unwrap();
     engine.close().unwrap();

@@ -208,8 +208,8 @@ fn the_stored_data_of_a_compacted_partition_is_bounded() {
         keys.append(records.collect::<Vec<_>>()).wait().unwrap();
     }
     world.flush();
-    let before = world.tier().status().object_bytes;
-    assert!(before > 6 << 20);
+    let before = world.tier().status();
+    assert!(before.unpacked_bytes > 6 << 20);
     // The WAL file with the last of them is compacted only when it is full.
     for name in ["x", "y", "z"] {
         world.log().create(name, PartitionConfig::default()).unwrap();
@@ -219,7 +219,8 @@ fn the_stored_data_of_a_compacted_partition_is_bounded() {
     // Not while a compaction gets in the way; and what nobody refers to any more goes with the next.
     world.until("the store has little more", |world| {
         world.run_maintenance();
-        world.tier().status().object_bytes < before / 4
+        let now = world.tier().status();
+        now.unpacked_bytes < before.unpacked_bytes / 4 && now.object_bytes < before.object_bytes / 4
     });
     // From the store alone each key still has its last value.
     world.close();

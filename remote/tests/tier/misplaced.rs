@@ -11,7 +11,7 @@ use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::store::{ObjectStore, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 
-use crate::tier::world::{World, asked, wait};
+use crate::tier::world::{World, asked, noise, wait};
 
 /// Replaces the next response that has the length of these bytes.
 #[derive(Default)]
@@ -105,7 +105,7 @@ fn a_search_in_a_long_index_skips_nothing_after_a_wrong_probe_or_part() {
     let (mut world, store) = open();
     let a = world.partition("a");
     for _ in 0..BATCHES / 400 {
-        let tickets = Vec::from_iter((0..400).map(|_| a.append(vec![Record::new(vec![7; 32 << 10])])));
+        let tickets = Vec::from_iter((0..400).map(|_| a.append(vec![Record::new(noise(32 << 10))])));
         tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
     }
     world.flush();

@@ -93,7 +93,8 @@ fn retention_and_trims_reach_into_pages_and_their_records_leave_the_store() {
     world.log().delete("deleted").unwrap();
     world.run_maintenance();
     let start = world.info("sized").log_start.0;
-    assert!((1900..2010).contains(&start), "{start}");
+    // A record takes about 840 bytes.
+    assert!((1650..1770).contains(&start), "{start}");
     world.reopen();
     world.until("the records have left", |world| {
         world.run_maintenance();
@@ -147,7 +148,7 @@ fn garbage_is_found_by_listing_only_its_gap_and_is_deleted_after_a_restart() {
     world.reopen();
     wait(world.tier().trim(world.partition("a").id(), Offset(2000))).unwrap();
     (0..2).for_each(|_| world.run_maintenance());
-    assert!(world.tier().manifest_status().garbage_bytes > 1_900_000 && holds(&world, &value("a", 0)));
+    assert!(world.tier().manifest_status().garbage_bytes > 1_600_000 && holds(&world, &value("a", 0)));
     world.config.gc_grace_ms = 0;
     world.reopen();
     // Any longer prefix meets the first of these.
@@ -252,20 +253,20 @@ fn a_compaction_reaches_the_keys_in_pages() {
         world.log().create("keys", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
     let settings = KeyCompaction::default();
     world.tier().set_compaction(keys.id(), Some(settings));
-    for round in 0..2 {
+    for name in ["old", "new"] {
         for base in (0..END).step_by(10) {
             let records =
-                (base..base + 10).map(|key| Record::new(value("keys", round)).with_key(key.to_string()));
+                (base..base + 10).map(|key| Record::new(value(name, key)).with_key(key.to_string()));
             keys.append(Vec::from_iter(records)).wait().unwrap();
         }
         world.flush();
         world.until("it is compacted and paged", |world| {
             let _ = wait(world.tier().run_maintenance());
-            world.tier().manifest_status().index_pages > 0 && (round == 0 || !holds(world, "keys@0;"))
+            world.tier().manifest_status().index_pages > 0 && holds(world, "old@") == (name == "old")
         });
     }
     let values = keys.read(ReadFrom::Earliest).to_end().records().map(|it| it.unwrap().1.value.unwrap());
-    assert_eq!(values.filter(|it| *it == value("keys", 1)).count() as u64, END);
+    assert_eq!(values.filter(|it| it.starts_with(b"new@")).count() as u64, END);
 }
 
 #[test]
@@ -282,5 +283,5 @@ fn a_job_that_fails_skips_no_other() {
     let error = wait(world.tier().run_maintenance()).unwrap_err();
     assert!(error.to_string().contains("index/"), "{error}");
     assert!(!holds(&world, &value("a", 0)) && !holds(&world, &value("b", 0)));
-    assert!(["a", "b"].iter().any(|name| world.info(name).log_start > Offset(1900)));
+    assert!(["a", "b"].iter().any(|name| world.info(name).log_start > Offset(1650)));
 }

@@ -15,7 +15,7 @@ use thalweg_remote::store::{Operation, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::timeout;
 
-use crate::tier::world::{PATIENCE, World, asked, new_folder, wait};
+use crate::tier::world::{PATIENCE, World, asked, new_folder, noise, wait};
 
 #[test]
 fn a_reader_from_the_start_sees_everything_while_the_disk_forgets() {
@@ -105,7 +105,7 @@ fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: 
     world.tier().assume_fast_link();
     let a = world.create("a", 1 << 20);
     for _ in 0..11 {
-        let append = |_| a.append((0..batch_records).map(|_| Record::new(vec![7; 1000])).collect::<Vec<_>>());
+        let append = |_| a.append((0..batch_records).map(|_| Record::new(noise(1000))).collect::<Vec<_>>());
         let tickets: Vec<_> = (0..5000 / batch_records).map(append).collect();
         tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
     }
@@ -124,9 +124,11 @@ fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
     world.config = TierConfig { object_bytes_max: 16 << 20, check_interval_ms: u64::MAX, ..asked() };
     world.reopen();
     // Batches of 32 KiB make the largest index.
-    let (a, record) = (world.create("a", 1 << 20), Record::new(vec![7; 1024]));
+    let a = world.create("a", 1 << 20);
     for round in 0..32_i64 {
-        let batch = |nth: i64| vec![record.clone().at_ms(1000 + round * 512 + nth); 32];
+        let batch = |nth: i64| {
+            Vec::from_iter((0..32).map(|_| Record::new(noise(1024)).at_ms(1000 + round * 512 + nth)))
+        };
         let tickets: Vec<_> = (0..512).map(|nth| a.append(batch(nth))).collect();
         tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
         world.flush();
@@ -189,7 +191,7 @@ fn a_reader_of_more_than_the_cache_holds_gets_little_from_the_store_twice() {
     let (moved, kept) = (store.bytes.load(Ordering::Relaxed) - before, world.tier().status().object_bytes);
     // The cache promises nothing: on a busy machine a piece that was read ahead is read again now and then.
     println!("{moved} B were read of {kept} B");
-    assert!((32_000_000..=kept + kept / 4).contains(&moved));
+    assert!((world.info("a").store_bytes..=kept + kept / 4).contains(&moved));
 }
 
 #[test]

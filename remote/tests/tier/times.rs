@@ -15,7 +15,7 @@ use thalweg_remote::tier::TierConfig;
 
 use crate::tier::archive::{Watched, view_of};
 use crate::tier::truth::names;
-use crate::tier::world::{World, asked, block_on, new_folder};
+use crate::tier::world::{World, asked, block_on, new_folder, noise, value};
 
 const FIRST_MS: i64 = 1_600_000_000_000;
 const YEAR_MS: i64 = 365 * 86_400_000;
@@ -55,7 +55,9 @@ fn world_with(root: &Path, object_bytes_max: u64, version_3: bool) -> World {
 /// Appends records of 1,000 bytes in batches of ten, and uploads them.
 fn upload(world: &World, offsets: Range<u64>, mut time: impl FnMut(u64) -> i64) {
     let p = world.partition("p");
-    let mut record = |offset| Record::new(vec![1; 1000]).at_ms(time(offset));
+    // Stretches that shrink a little alternate with stretches of noise.
+    let bytes = |at: u64| if (at / 300).is_multiple_of(2) { noise(1000) } else { value("p", at).into() };
+    let mut record = |offset| Record::new(bytes(offset)).at_ms(time(offset));
     let batches = offsets.step_by(10).map(|base| Vec::from_iter((base..base + 10).map(&mut record)));
     for ticket in Vec::from_iter(batches.map(|batch| p.append(batch))) {
         ticket.wait().unwrap();

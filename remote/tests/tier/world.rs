@@ -1,5 +1,6 @@
 //! A log whose partitions leave the disk early, and a store that they go to.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -62,11 +63,17 @@ pub(crate) fn value(name: &str, offset: u64) -> String {
     value
 }
 
-/// Bytes that do not shrink.
+/// Up to 2 MiB that do not shrink, not even together with those of the last calls.
 pub(crate) fn noise(len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    fastrand::fill(&mut bytes);
-    bytes
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut bytes = vec![0; 2 << 20];
+        fastrand::Rng::with_seed(1).fill(&mut bytes);
+        bytes
+    });
+    thread_local!(static END: Cell<usize> = const { Cell::new(0) });
+    let start = if END.get() + len <= NOISE.len() { END.get() } else { 0 };
+    END.set(start + len);
+    NOISE[start..start + len].to_vec()
 }
 
 impl World {

@@ -9,7 +9,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use thalweg::FetchError;
 use thalweg::detail::FileNumber;
-use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry};
+use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
 
 use super::limit::ReadLimit;
 use super::ranges;
@@ -19,6 +19,8 @@ use crate::tier::manifest::catalog::Placed;
 /// The share of the cache for entries that were used more than once. Read-ahead waits in the rest; with the
 /// default of 3% it would be evicted before its reader arrived.
 const HOT_PART: f64 = 0.5;
+/// A compressed byte counts at most so many times against the rate limit.
+const WEIGHT_MAX: u64 = 8;
 
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +72,16 @@ pub(super) struct Need<'a> {
     pub is_wanted: &'a (dyn Fn() -> bool + Sync),
     /// Whether the request waits for the rate limit.
     pub is_limited: bool,
+    /// How many times its bytes count against that limit.
+    pub weight: u64,
+}
+
+impl Need<'_> {
+    /// For a sequential reader of a run, which unpacks all that it receives. That takes cores as receiving
+    /// does, but far less for each byte of records that shrink to very little.
+    pub(super) fn unpacking(self, run: &Run) -> Self {
+        Need { weight: (run.unpacked_bytes() / run.bytes.max(1)).clamp(1, WEIGHT_MAX), ..self }
+    }
 }
 
 pub(super) struct ObjectCache {
@@ -144,7 +156,7 @@ impl ObjectCache {
             // A read that has waited for the limit goes ahead even if its fetch was cancelled, so that the
             // retry finds it cached.
             if need.is_limited {
-                self.limit.take(range.end - range.start).await;
+                self.limit.take((range.end - range.start) * need.weight).await;
             }
             Ok(Cached::Bytes(ranges::read(&*self.store, file, range, Ok).await?))
         };

@@ -271,7 +271,7 @@ impl Reader {
         self.demand().note(id, placed.file);
         // Timestamp lookups are exempt from the rate limit: a client makes one per partition.
         let position = if let RemoteFrom::Offset(offset) = fetch.from() { Some(offset) } else { None };
-        let need = Need { is_wanted: &|| fetch.is_wanted(), is_limited: position.is_some() };
+        let need = Need { is_wanted: &|| fetch.is_wanted(), is_limited: position.is_some(), weight: 1 };
         let (part, index) = self.index_around(Located { placed, object }, from, need).await?;
         let index = overlapping(index, fetch.times());
         let has_start = |entries: &[IndexEntry]| entries.iter().any(|each| reaches(each, from));
@@ -297,6 +297,7 @@ impl Reader {
             || self.0.cache.has(part.file, &[range_of(piece)])
             || self.shared_blocks(&object, &part.run, piece).is_some();
         let entries = if is_whole { piece } else { small };
+        let need = if ahead.is_some() { need.unpacking(&part.run) } else { need };
         let batches = self.batches(&object, &part.run, entries, from, fetch.bytes_max(), need).await?;
         let last = batches.last().map_or(part.run.end_offset, BatchView::end_offset);
         // After the last batch a run may cover offsets without records.
@@ -328,11 +329,6 @@ impl Reader {
         let range = range_of(wanted);
         let check = |bytes: Bytes| ranges::cut_all(&bytes, range.start, run.partition, wanted);
         let batches = self.0.cache.decode(object.meta.file, range.clone(), &within, need, check).await?;
-        // Unpacking takes cores as receiving does, and the requests have counted only the stored bytes.
-        let unpacked_bytes: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
-        if need.is_limited && unpacked_bytes > range.end - range.start {
-            self.0.cache.limit.take(unpacked_bytes - (range.end - range.start)).await;
-        }
         Ok(take_batches(batches, from, bytes_max))
     }
 

@@ -22,7 +22,7 @@ const AHEAD_ONE_IN: u64 = 4;
 const AHEAD_RUNS_MAX: usize = 16;
 
 /// If a read-ahead request fails, the fetch that needs the bytes repeats the request.
-const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
+const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true, weight: 1 };
 
 /// Whether a reader needs nothing after this piece.
 pub(super) fn ends_read(piece: &[IndexEntry], until: Offset) -> bool {
@@ -109,10 +109,9 @@ impl Reader {
         });
         let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
         requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
-        join_all(Vec::from_iter(
-            requests.iter().map(|ranges| self.0.cache.get(part.file, ranges, READ_AHEAD)),
-        ))
-        .await;
+        let need = READ_AHEAD.unpacking(&part.run);
+        join_all(Vec::from_iter(requests.iter().map(|ranges| self.0.cache.get(part.file, ranges, need))))
+            .await;
         Some(())
     }
 }
