@@ -3,8 +3,10 @@
 use std::ops::Range;
 
 use thalweg::internal::record::{BatchKind, check_batch, stored_codec};
+use thalweg::internal::{FeedItem, LogExt, PartitionExt};
 use thalweg::{
-    Batch, BatchView, FetchOptions, LeaderEpoch, Offset, Partition, PartitionConfig, Record, Replica,
+    Batch, BatchView, Config, Engine, FetchOptions, LeaderEpoch, LogView, Offset, Partition, PartitionConfig,
+    Record, Replica,
 };
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::files::newest;
@@ -180,6 +182,49 @@ fn a_replica_is_truncated_inside_a_unit_of_the_wal() {
             assert_eq!(simulated::verify(&host.disk).unwrap().damage, []);
         });
     }
+}
+
+#[test]
+fn a_feed_a_view_and_a_repair_follow_a_truncation_inside_a_unit() {
+    let root = tempfile::tempdir().unwrap();
+    let engine = Engine::open(Config::small(root.path())).unwrap();
+    let replica = engine.create_replica("r", compressed(), None).wait().unwrap();
+    let mut feed = engine.feed(0, 1 << 20).unwrap();
+    block_on(feed.subscribed());
+    let view = LogView::open(root.path()).unwrap();
+    let records_of = |batches: &[BatchView]| {
+        Vec::from_iter(batches.iter().flat_map(BatchView::records).map(|it| it.unwrap().to_owned()))
+    };
+    let read = |p: Partition| {
+        let fetched = p.fetch_uncommitted(Offset(0), FetchOptions::default()).wait().unwrap();
+        records_of(&fetched.batches)
+    };
+    let mut want = Vec::new();
+    for (end, added) in [(0, events(0..40)), (25, events(100..140))] {
+        let write = replica.write(LeaderEpoch(1)).truncate(Offset(end));
+        added.iter().cloned().fold(write, |write, it| write.append(it)).submit().wait().unwrap();
+        let Some(FeedItem::Group { batches, .. }) = feed.wait() else { panic!("the feed has ended") };
+        assert!(records_of(&batches) == added && stored_codec(&batches[25]).is_some());
+        want.splice(end as usize.., added);
+        // Opening it again refreshes it.
+        LogView::open(root.path()).unwrap();
+        assert!(read(view.partition("r").unwrap()) == want);
+    }
+    let other = engine.create("other", PartitionConfig::default()).unwrap();
+    other.append_blocking("corrupt this").unwrap();
+    other.append_blocking("proves it durable").unwrap();
+    engine.close_timeout(std::time::Duration::ZERO).unwrap();
+    for entry in std::fs::read_dir(root.path().join("shard-0")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap_or_default();
+        if let Some(at) = bytes.windows(12).position(|it| it == b"corrupt this") {
+            bytes[at] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    assert!(!thalweg::internal::inspect::repair(root.path(), true).unwrap().repairs.is_empty());
+    let engine = Engine::open(Config::small(root.path())).unwrap();
+    assert!(read(engine.partition("r").unwrap()) == want);
 }
 
 #[test]
