@@ -29,8 +29,8 @@ from rig import TIMEOUT_SECONDS, until
 from thalweg import InvalidError, NotOwnerError, UnavailableError
 
 ROOT = Path(__file__).resolve().parents[2]
-#: Enough to fill several WAL files of a small log.
-OLD = [bytes([n]) * 100_000 for n in range(40)]
+#: Enough to fill several WAL files of a small log. Every other one is compressed in the store.
+OLD = [bytes([n]) * 100_000 if n % 2 else os.urandom(100_000) for n in range(40)]
 EVENTS = {"tiered": True, "retention.bytes_max": 1}
 soon = partial(until, pause_max=0.1)
 raises = unittest.TestCase().assertRaisesRegex

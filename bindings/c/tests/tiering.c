@@ -81,7 +81,10 @@ int main(int argc, char **argv) {
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
         IS(thalweg_describe_store(ticks, &stored), OK);
     } while (stored.local_start < 10);
-    assert(stored.uploaded_end == RECORDS && stored.bytes > RECORDS * VALUE_BYTES);
+    ThalwegSizeInfo size;
+    IS(thalweg_describe_size(ticks, &size), OK);
+    assert(stored.uploaded_end == RECORDS && stored.bytes > 0 && stored.bytes < RECORDS * VALUE_BYTES / 100);
+    assert(size.store_unpacked_bytes > RECORDS * VALUE_BYTES * 99 / 100);
     check_log(log, 0);
     thalweg_partition_free(ticks);
     IS(thalweg_close(log), OK);

@@ -27,6 +27,8 @@ class Tiering(Case):
     def test_every_reader_reaches_the_store(self):
         events = self.open_tiered()
         self.assertEqual(events.log.store_status()["partitions"], 1)
+        status = events.log.store_status()
+        self.assertLess(status["object_bytes"], status["unpacked_bytes"] / 10)
         events.trim(2)
         events.log.upload()
         start, end = (datetime.fromtimestamp(1_700_000_000 + n) for n in (3, 6))

@@ -112,7 +112,7 @@ struct Started {
     wal_requests: Arc<RetryingStore>,
     tier_requests: Option<Arc<RetryingStore>>,
     position: Option<Arc<PositionWriter>>,
-    _task: JoinSet<()>,
+    _tasks: JoinSet<()>,
     _reservation: Reservation,
 }
 

@@ -98,7 +98,7 @@ fn notation(record: &Record) -> String {
     let field = |bytes: &Bytes| {
         let end = bytes.iter().take(64).position(|byte| *byte == b'\t').unwrap_or(bytes.len());
         let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
-        assert!(bytes[end..] == *super::producer::padding(&text).as_bytes(), "{text} has the wrong padding");
+        assert!(bytes[end..] == super::producer::padding(&text), "{text} has the wrong padding");
         text
     };
     let key = record.key.as_ref().map(|key| field(key) + "=");

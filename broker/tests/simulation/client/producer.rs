@@ -1,9 +1,12 @@
 //! Plain, idempotent and transactional producers.
 //!
 //! A record is written as text: `value`, `key=value`, or `key=` for a tombstone. A value that ends in
-//! `~N` is sent with N bytes of padding, which consumers check and remove.
+//! `~N` is sent with N bytes of padding, which consumers check and remove. The padding compresses to almost
+//! nothing if N is odd, and otherwise not at all.
 
 use std::collections::BTreeMap;
+
+use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -19,8 +22,22 @@ use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEnc
 
 use super::{Client, Connection, Result, To, check, retry, text};
 
-pub(super) fn padding(value: &str) -> String {
-    "\t".repeat(value.rsplit_once('~').and_then(|(_, bytes)| bytes.parse().ok()).unwrap_or(0))
+/// It begins with a tab.
+pub(super) fn padding(value: &str) -> Vec<u8> {
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut bytes = vec![0; 1 << 20];
+        fastrand::Rng::with_seed(1).fill(&mut bytes);
+        bytes
+    });
+    let len: usize = value.rsplit_once('~').and_then(|(_, bytes)| bytes.parse().ok()).unwrap_or(0);
+    let mut padding = vec![b'\t'; len];
+    if len > 0 && len.is_multiple_of(2) {
+        let start = crc32c::crc32c(value.as_bytes()) as usize % (NOISE.len() / 4);
+        for part in padding[1..].chunks_mut(NOISE.len() - start) {
+            part.copy_from_slice(&NOISE[start..][..part.len()]);
+        }
+    }
+    padding
 }
 
 /// A Produce request for one partition, with `acks=all`. Sending it again is a retry.
@@ -157,7 +174,7 @@ impl Producer {
 
     fn record(&self, first_sequence: i32, index: i32, record: &str) -> Record {
         let (key, value) = record.split_once('=').unwrap_or(("", record));
-        let field = |text: &str| (!text.is_empty()).then(|| Bytes::copy_from_slice(text.as_bytes()));
+        let field = |bytes: Vec<u8>| (!bytes.is_empty()).then(|| Bytes::from(bytes));
         Record {
             transactional: self.transactional_id.is_some(),
             control: false,
@@ -169,8 +186,8 @@ impl Producer {
             offset: index.into(),
             sequence: first_sequence + index,
             timestamp: (thalweg_io::wall_ms() + self.shift_ms).max(-1),
-            key: field(key),
-            value: field(&(value.to_owned() + &padding(value))),
+            key: field(key.into()),
+            value: field([value.as_bytes(), &padding(value)].concat()),
             headers: Default::default(),
         }
     }

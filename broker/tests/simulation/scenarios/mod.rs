@@ -9,6 +9,7 @@ mod bad_objects;
 mod busy_bucket;
 mod clocks;
 mod clones;
+mod compression;
 mod corruption;
 mod defaults;
 mod diskless;

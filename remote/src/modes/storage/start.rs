@@ -1,12 +1,14 @@
 //! Starts the engine, the tier and the object WAL of one mode.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use thalweg::internal::memory::Memory;
 use thalweg::internal::wire::{NEWEST_VERSION, REPLICA_VERSION};
 use thalweg::internal::{LogExt, with_format_version};
 use thalweg::{Engine, Log};
+use tokio::task::JoinSet;
 
 use super::{Inner, Started, index, invalid, memory_config};
 use crate::modes::StorageMode;
@@ -93,8 +95,30 @@ impl Inner {
         let of_wal = (&*wal, tier_requests.is_none());
         let position =
             config.data_dir.clone().map(|it| PositionWriter::new(it, mode, of_wal, config.roles.clone()));
-        let _task = position.iter().map(|it| it.clone().run()).collect();
-        Ok(Started { wal, log, wal_requests, tier_requests, position, _task, _reservation: reservation })
+        let mut tasks: JoinSet<()> = position.iter().map(|it| it.clone().run()).collect();
+        if let Some(disk) = config.disk.clone().filter(|_| mode == StorageMode::Diskless) {
+            tasks.spawn(follow_format(log.clone(), disk));
+        }
+        Ok(Started {
+            wal,
+            log,
+            wal_requests,
+            tier_requests,
+            position,
+            _tasks: tasks,
+            _reservation: reservation,
+        })
+    }
+}
+
+/// Raises the engine in memory once the node's disk has the newest format, so that the partitions that are
+/// open by then are compressed too.
+async fn follow_format(memory: Log, disk: Log) {
+    while memory.format_version() < NEWEST_VERSION {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        if disk.format_version() == NEWEST_VERSION && memory.upgrade_format().await.is_err() {
+            return; // it has no disk that could fail, so it is closed
+        }
     }
 }
 
