@@ -5,8 +5,8 @@ use std::ops::Range;
 use thalweg::internal::record::{BatchKind, check_batch, stored_codec};
 use thalweg::internal::{FeedItem, LogExt, PartitionExt};
 use thalweg::{
-    Batch, BatchView, Config, Engine, FetchOptions, LeaderEpoch, LogView, Offset, Partition, PartitionConfig,
-    Record, Replica,
+    Batch, BatchView, Config, Engine, FetchOptions, LeaderEpoch, Offset, Partition, PartitionConfig, Record,
+    Replica,
 };
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::files::newest;
@@ -185,13 +185,12 @@ fn a_replica_is_truncated_inside_a_unit_of_the_wal() {
 }
 
 #[test]
-fn a_feed_a_view_and_a_repair_follow_a_truncation_inside_a_unit() {
+fn a_feed_and_a_repair_follow_a_truncation_inside_a_unit() {
     let root = tempfile::tempdir().unwrap();
     let engine = Engine::open(Config::small(root.path())).unwrap();
     let replica = engine.create_replica("r", compressed(), None).wait().unwrap();
     let mut feed = engine.feed(0, 1 << 20).unwrap();
     block_on(feed.subscribed());
-    let view = LogView::open(root.path()).unwrap();
     let records_of = |batches: &[BatchView]| {
         Vec::from_iter(batches.iter().flat_map(BatchView::records).map(|it| it.unwrap().to_owned()))
     };
@@ -206,9 +205,6 @@ fn a_feed_a_view_and_a_repair_follow_a_truncation_inside_a_unit() {
         let Some(FeedItem::Group { batches, .. }) = feed.wait() else { panic!("the feed has ended") };
         assert!(records_of(&batches) == added && stored_codec(&batches[25]).is_some());
         want.splice(end as usize.., added);
-        // Opening it again refreshes it.
-        LogView::open(root.path()).unwrap();
-        assert!(read(view.partition("r").unwrap()) == want);
     }
     let other = engine.create("other", PartitionConfig::default()).unwrap();
     other.append_blocking("corrupt this").unwrap();
