@@ -46,7 +46,9 @@ mod this_host;
 mod tier;
 mod topic_records;
 mod txn;
+#[allow(unreachable_pub)]
 #[path = "../../../tests/src/unpacked.rs"]
+#[expect(unreachable_pub, reason = "it is public in its own crate")]
 mod unpacked;
 mod values;
 mod version;

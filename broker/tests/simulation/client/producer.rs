@@ -5,7 +5,6 @@
 //! nothing if N is odd, and otherwise not at all.
 
 use std::collections::BTreeMap;
-
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
