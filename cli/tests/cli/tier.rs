@@ -62,11 +62,14 @@ fn the_status_is_shown_from_the_store_alone() {
     assert!(lines[1].starts_with("owner ") && lines[1].ends_with(", epoch 1"), "{lines:?}");
     let words = |line: &str| line.split_whitespace().take(4).collect::<Vec<_>>().join(" ");
     assert_eq!(
-        lines[5..].iter().map(|line| words(line)).collect::<Vec<_>>(),
+        lines[6..].iter().map(|line| words(line)).collect::<Vec<_>>(),
         ["PARTITION START END OBJECTS", "a 0 60 6", "b 0 30 3"]
     );
     let status = home.run(&format!("tier status {from} --json")).json().remove(0);
     assert_eq!((&status["objects"], &status["partitions"][1]["end"]), (&json!(6), &json!(30)), "{status}");
+    let sizes = |key: &str| [0, 1].map(|at| status["partitions"][at][key].as_u64().unwrap());
+    assert!(sizes("bytes") <= sizes("unpacked_bytes") && lines[3].starts_with("unpacked "), "{status}");
+    assert_eq!(status["unpacked_bytes"], sizes("unpacked_bytes").iter().sum::<u64>());
     assert!(!home.path("data").exists(), "looking makes nothing");
 }
 

@@ -31,7 +31,7 @@ async fn write(sim: &Sim) {
         producer.send("t", 0, &[name]).await.unwrap();
         producers.push(producer);
     }
-    let filler = Producer::plain(sim).batch("t", 0, &["x".repeat(FILLER_BYTES / 30)]);
+    let filler = Producer::plain(sim).batch("t", 0, &[format!("x~{}", FILLER_BYTES / 30)]);
     assert!(sim.pipeline(sim.leader("t", 0).await, &vec![filler; 30]).await.iter().all(Result::is_ok));
     for (offset, producer) in producers.iter_mut().enumerate() {
         if offset % 2 == 0 { producer.commit().await } else { producer.abort().await }.unwrap();

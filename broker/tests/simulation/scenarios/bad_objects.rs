@@ -22,7 +22,7 @@ fn quick(setup: Setup) -> Setup {
 /// Creates a topic with so many records, each of which fills an object and has the name in capitals.
 async fn fill(sim: &Sim, topic: &str, count: usize) {
     sim.create_topic(topic, 1, TIERED).await;
-    let record = format!("{:-<40000}", topic.to_uppercase());
+    let record = format!("{}~40000", topic.to_uppercase());
     for _ in 0..count {
         sim.produce(topic, 0, &[&record]).await;
     }

@@ -100,8 +100,8 @@ fn expired_records_leave_a_busy_bucket_and_each_node_joins_its_short_runs() {
         sim.create_topic("short", 6, &[TIERED, ("retention.ms", "3000")]).await;
         sim.create_topic("long", 24, &[TIERED, FOR_EVER]).await;
         store::set_cloud_latency();
-        let (expires, stays) = (format!("{:-<4000}", "EXPIRES"), format!("{:-<1000}", "STAYS"));
-        tokio::join!(load(&sim, ("short", 6), &expires, 500, 80), load(&sim, ("long", 24), &stays, 500, 80));
+        let (expires, stays) = ("EXPIRES~4000", "STAYS~1001");
+        tokio::join!(load(&sim, ("short", 6), expires, 500, 80), load(&sim, ("long", 24), stays, 500, 80));
         let (short, long) = (store::holding("EXPIRES"), store::holding("STAYS"));
         assert!(short.iter().all(|name| !long.contains(name)), "different retentions share an object");
         // Of 80 rounds, those that are retained, and those of two passes and the grace period.
@@ -122,7 +122,7 @@ fn offset_commits_cause_no_rewrite_of_records() {
         sim.create_topic("t", 1, &[FOR_EVER]).await;
         for offset in 0..60 {
             sim.commit_offset("group", "t", 0, offset).await.unwrap();
-            load(&sim, ("t", 1), &"x".repeat(200_000), 150, 1).await;
+            load(&sim, ("t", 1), "x~200000", 150, 1).await;
         }
         pass(10_000).await;
         let uploaded: usize = store::creates("segment/").iter().map(|it| it.0).sum();

@@ -147,7 +147,7 @@ fn a_replay_of_many_partitions_reads_each_object_once() {
     simulate(single().with(|it| it.broker.tier.object_bytes_max = 4 << 20), async |sim| {
         sim.create_topic("t", PARTITIONS, &[DISKLESS]).await;
         for _ in 0..ROUNDS {
-            fill(&sim, PARTITIONS, &"x".repeat(10_000)).await;
+            fill(&sim, PARTITIONS, "x~10000").await;
         }
         sim.stop(1).await;
         let (before, bytes_before) = (store::requests(Operation::GetRange), store::range_bytes());
@@ -197,7 +197,7 @@ fn deleted_records_and_topics_leave_the_objects_that_they_share() {
         for topic in ["kept", "dropped", "trimmed"] {
             sim.create_topic(topic, 1, &[DISKLESS]).await;
         }
-        sim.produce("kept", 0, &["x".repeat(500_000)]).await;
+        sim.produce("kept", 0, &["xxxxxxxx~500000"]).await;
         sim.produce("dropped", 0, &["private one"]).await;
         sim.produce("trimmed", 0, &["private two"]).await;
         sim.produce("trimmed", 0, &["stays"]).await;

@@ -118,11 +118,11 @@ pub(super) async fn retry_late(run: &Run, partition: Partition) {
 }
 
 /// Writes a few megabytes: long batches, and values that exceed an index entry, a commit group, a consumer's
-/// limit or a WAL file.
+/// limit or a WAL file. Those of odd sizes are compressible.
 pub(super) async fn bulk(run: &Run, partition: Partition) {
     let (mut sender, (topic, index)) = (Sender::new(run, partition).await, partition.key());
-    let largest = if chance(50) { 1_100_000 } else { 2_200_000 };
-    let mut batches = [(40, 100), (20, 3000), (4, 10_000), (1, 70_000), (1, 300_000), (1, largest)];
+    let largest = if chance(50) { 1_100_001 } else { 2_200_000 };
+    let mut batches = [(40, 100), (20, 3001), (4, 10_000), (1, 70_001), (1, 300_000), (1, largest)];
     fastrand::shuffle(&mut batches);
     for (count, bytes) in batches {
         if !run.goes_on(0..8000).await {
