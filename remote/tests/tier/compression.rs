@@ -1,8 +1,9 @@
 //! Compressed objects: their size, their rewrites, and the memory and requests that they take.
 
 use std::any::Any;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::internal::with_format_version;
@@ -14,7 +15,7 @@ use thalweg_remote::store::{Memory, Operation, StoreError, StoreFuture};
 use thalweg_remote::tier::{KeyCompaction, TierConfig};
 
 use crate::tier::truth::names;
-use crate::tier::world::{World, asked, block_on, noise, wait};
+use crate::tier::world::{World, asked, block_on, new_folder, noise, wait};
 
 /// A JSON event of 400 bytes, which shrinks about seven times.
 fn event(offset: u64) -> Vec<u8> {
@@ -93,7 +94,7 @@ fn noise_is_stored_as_it_is() {
 #[test]
 fn a_log_of_an_older_format_compresses_nothing_until_it_is_upgraded() {
     let adjust = |config: &mut Config| *config = with_format_version(config.clone(), 3);
-    let dir = crate::tier::world::new_folder();
+    let dir = new_folder();
     let mut closed = World::closed(dir.path(), Arc::new(Memory::default()));
     closed.adjust = adjust;
     let mut world = world_with(closed, asked(), adjust);
@@ -218,6 +219,45 @@ fn a_scan_takes_fewer_requests_as_the_records_shrink() {
         store.0.load(Relaxed)
     });
     assert!(3 * packed <= plain, "{packed} and {plain} requests");
+}
+
+/// Makes the first upload slow, and records the size of each.
+#[derive(Default)]
+struct SlowStart(Mutex<Vec<usize>>);
+
+impl Hook for SlowStart {
+    async fn handle<T: Any + Send>(
+        &self,
+        it: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if let Some(body) = it.body.filter(|_| it.name.starts_with("segment/")) {
+            if self.0.lock().unwrap().is_empty() {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            self.0.lock().unwrap().push(body.len());
+        }
+        send.await
+    }
+}
+
+#[test]
+fn on_a_slow_link_an_object_ends_early_if_its_records_stop_shrinking() {
+    let store = Hooked::new(Arc::new(Memory::default()), SlowStart::default());
+    let mut world = World::on(store.clone());
+    world.config = TierConfig { object_bytes_max: 4 << 20, ..asked() };
+    world.reopen();
+    world.create("p", 1 << 30);
+    let all_noise = noise(2_000_000);
+    let value =
+        |at: u64| if at < 100 { vec![0; 1000] } else { all_noise[at as usize * 1000..][..1000].into() };
+    upload(&world, 100, 10, value);
+    upload(&world, 1900, 10, value);
+    // The link carries 128 KiB in a round, and the plan expects twelve times as many bytes of records.
+    let sizes = store.0.lock().unwrap().clone();
+    assert!(sizes[0] == 8192 && sizes[1] < 420_000, "{sizes:?}");
+    assert_eq!(read(&world, value), Vec::from_iter(0..2000));
+    world.check_store(&*world.store);
 }
 
 /// The most memory that the process has had since the last call.

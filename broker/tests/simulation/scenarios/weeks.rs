@@ -48,7 +48,7 @@ impl Topic {
     async fn write(&mut self, sim: &Sim) {
         let mut producer = Producer::idempotent(sim).await;
         for _ in 0..RECORDS_PER_TURN {
-            let record = format!("{:-<RECORD_BYTES$}", format!("{} {};", self.name, self.written.len()));
+            let record = format!("{} {};~{RECORD_BYTES}", self.name, self.written.len());
             self.written.push((record.clone(), Instant::now()));
             producer.send(self.name, 0, &[record]).await.unwrap();
         }
