@@ -6,6 +6,7 @@ use thalweg::detail::EraseOptions;
 use thalweg::internal::record::{BatchHeader, BatchKind, Codec, check_batch};
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record};
+use thalweg_io::sim::SimRandom;
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
@@ -110,11 +111,15 @@ fn a_promotion_packs_only_its_copies_and_nothing_is_rewritten_to_compress_it() {
         let bulk =
             host.create_with("bulk", compressed().with_retention_age_max_ms(Some(1 << 40))).await.unwrap();
         let survivor = host.create_with("survivor", compressed()).await.unwrap();
+        let mut random = SimRandom::new(2, "bulk");
         while host.stats().await.files_promoted == 0 {
             let end = host.describe(&survivor).await.log_end.0;
             // It joins a commit of the bulk, so that it adds no padding.
             let ticket = survivor.append(event(end));
-            append(&mut host, &bulk, 8, 28).await;
+            for _ in 0..3 {
+                let byte = |at| if at % 300 < 200 { random.below(256) as u8 } else { 0 };
+                host.append(&bulk, Record::new(Vec::from_iter((0..30_000).map(byte)))).await;
+            }
             host.drive(ticket).await.unwrap();
             assert!(end < 1000, "no file is promoted");
         }
@@ -147,10 +152,11 @@ fn a_rewrite_keeps_units_after_the_setting_is_turned_off_and_packs_plain_batches
         check(&mut host, "p", 15..250).await;
 
         host.drive(p.configure(compressed())).await.unwrap();
-        host.drive(p.trim(Offset(201))).await.unwrap();
+        host.drive(p.trim(Offset(211))).await.unwrap();
         purge(&mut host).await;
-        assert!(headers(&host, &p).iter().all(|it| codec(it) == Some(Codec::Zstd)));
-        check(&mut host, "p", 201..250).await;
+        let after = headers(&host, &p);
+        assert!(after.iter().all(|it| codec(it) == Some(Codec::Zstd)), "{after:?}");
+        check(&mut host, "p", 211..250).await;
     });
 }
 
