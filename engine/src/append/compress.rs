@@ -45,6 +45,11 @@ impl Compression {
         }
     }
 
+    /// Whether the last group has units.
+    pub(super) fn has_shrunk(&self) -> bool {
+        self.last.1 > 0
+    }
+
     /// The bytes of batches that make a group of up to `stored_max`, if they shrink as the last group's did.
     /// Without that growth, the groups in flight would be too small to fill a slow disk.
     pub(super) fn unpacked_max(&self, stored_max: u64) -> u64 {

@@ -151,6 +151,10 @@ impl Pipeline {
             show_to_derived(&state.derived, &self.assigned);
         }
         self.assigned.clear();
+        if self.compression.has_shrunk() {
+            // Two such groups empty an appender's buffer, so it has to refill that during their writes.
+            formed.appenders.iter().for_each(|(status, _)| status.notify());
+        }
         GroupWrite { file, position, bytes }
     }
 }

@@ -175,6 +175,8 @@ impl Entries {
     /// the most bytes that they can take in a commit group.
     pub(crate) fn take(buffer: &mut Consumer, batch_bytes_max: usize) -> Option<(Entries, u64)> {
         let mut rest = buffer.peek();
+        // Each entry tells where the next begins, so the loop would wait for one cache miss after another.
+        std::hint::black_box(rest.iter().take(batch_bytes_max).step_by(64).fold(0, |all, byte| all ^ byte));
         let (available, mut len, mut count) = (rest.len(), 0, 0);
         let (mut bytes_max, mut are_all_keyed) = (BATCH_OVERHEAD, true);
         while let Some(Entry { fields, .. }) = Entry::split_off(&mut rest) {
