@@ -262,6 +262,12 @@ impl<B: Backend> Reactor<B> {
         taken
     }
 
+    /// Whether the last [`run_tasks`](Self::run_tasks) ended at a [`yield_turn`](Self::yield_turn).
+    #[must_use]
+    pub fn has_long_steps(&self) -> bool {
+        self.inner.is_turn_over.get()
+    }
+
     /// Sleeps until a completion, a wake-up, the next timer or `deadline`.
     pub fn park(&self, deadline: Option<Nanos>) {
         let deadline = self.next_deadline(deadline);

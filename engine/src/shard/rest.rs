@@ -45,6 +45,16 @@ impl Shard {
         true
     }
 
+    /// Yields the core between the steps of a task that compresses or unpacks beside commits. A commit may
+    /// complete in a kernel thread of this core, which would otherwise wait for the end of a time slice.
+    pub(super) fn yield_between_long_steps(&self) {
+        let (reactor, mut polling) = (&self.core.reactor, self.core.polling.borrow_mut());
+        let before = reactor.now();
+        if self.core.scheduler.commit_bytes() > 0 && polling.may_yield(before) && reactor.yield_core() {
+            polling.yielded(before, reactor.now());
+        }
+    }
+
     /// The time at which a parked shard must wake, not counting its tasks' timers.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let state = self.core.state();

@@ -68,6 +68,9 @@ impl Shard {
         busy |= self.committer.wake_callers();
         self.core.mailbox.forecast.set_busy(self.has_commits(), now);
         busy |= self.core.reactor.run_tasks(TASK_STEPS_MAX) > 0;
+        if self.core.reactor.has_long_steps() {
+            self.yield_between_long_steps();
+        }
         busy |= self.core.reactor.poll_io();
         self.committer.fail_open();
         self.committer.stop_sharing_if_halted();

@@ -81,7 +81,12 @@ impl Polling {
             false => (self.gap_ns, gap_max_ns),
         };
         let longest = (2.0 * expected + GRACE_NS).min(limit);
-        expected <= limit && (now.since(since) as f64) < longest && now >= self.crowded_until
+        expected <= limit && (now.since(since) as f64) < longest && self.may_yield(now)
+    }
+
+    /// Whether a yield is likely to return soon, because no CPU-bound thread has taken the core lately.
+    pub(crate) fn may_yield(&self, now: Nanos) -> bool {
+        now >= self.crowded_until
     }
 
     /// A yield of the core lasted from `before` to `after`.
