@@ -30,6 +30,9 @@ pub(crate) struct Encoder {
     unit: Vec<u8>,
     /// Whether the last unit has shrunk. The next then needs no trial.
     has_shrunk: bool,
+    /// Whether a trial has passed in vain since a unit last shrank, as one does if only the framing of small
+    /// records repeats. A trial must then save as much as a unit.
+    was_misled: bool,
 }
 
 impl Encoder {
@@ -38,7 +41,7 @@ impl Encoder {
             Codec::Lz4 => Compressor::Lz4(Box::default()),
             Codec::Zstd => Compressor::Zstd(CCtx::create()),
         };
-        Encoder { compressor, unit: Vec::new(), has_shrunk: false }
+        Encoder { compressor, unit: Vec::new(), has_shrunk: false, was_misled: false }
     }
 
     pub(super) fn codec(&self) -> Codec {
@@ -104,15 +107,19 @@ impl Encoder {
         was_packed: bool,
     ) -> Option<usize> {
         let tried = (bytes.len() / TRIED_ONE_IN).max(TRIAL_BYTES_MIN);
-        if !self.has_shrunk && !was_packed && bytes.len() >= 2 * tried {
+        let has_trial = !self.has_shrunk && !was_packed && bytes.len() >= 2 * tried;
+        if has_trial {
+            let saved_min = tried / if self.was_misled { SAVED_ONE_IN } else { TRIAL_SAVED_ONE_IN };
             let sample = &bytes[(bytes.len() - tried) / 2..][..tried];
-            if self.run(shard, &[], sample).await? - PREFIX_BYTES > tried - tried / TRIAL_SAVED_ONE_IN {
+            if self.run(shard, &[], sample).await? - PREFIX_BYTES > tried - saved_min {
                 return None;
             }
         }
         let len = self.run(shard, batches, bytes).await?;
         let saved_min = if was_packed { 0 } else { bytes.len() / SAVED_ONE_IN };
-        (len.next_multiple_of(8) + saved_min < bytes.len()).then_some(len)
+        let shrinks = len.next_multiple_of(8) + saved_min < bytes.len();
+        self.was_misled = !shrinks && (has_trial || self.was_misled);
+        shrinks.then_some(len)
     }
 
     /// Compresses `input` into the unit, after its prefix, and returns the end. None if the codec fails.
@@ -174,4 +181,26 @@ async fn zstd_frame(
         }
     }
     Some(out.pos())
+}
+
+#[cfg(test)]
+mod tests {
+    use thalweg_io::sim::SimRandom;
+
+    use super::*;
+
+    #[test]
+    fn a_trial_that_has_passed_in_vain_makes_the_next_ones_stricter() {
+        let (mut encoder, mut random) = (Encoder::new(Codec::Zstd), SimRandom::new(1, "noise"));
+        // Returns whether the input has shrunk, and whether more than its sample was compressed.
+        let mut compress = |noise_bytes: usize| {
+            let byte = |at: usize| if at % 200 < noise_bytes { random.below(256) as u8 } else { 0 };
+            let input = Vec::from_iter((0..128 << 10).map(byte));
+            encoder.unit.clear();
+            let len = at_once(encoder.compress(None, &[], &input, false));
+            (len.is_some(), encoder.buffer_bytes() > input.len())
+        };
+        let outcomes = [200, 184, 184, 100, 184].map(&mut compress);
+        assert_eq!(outcomes, [(false, false), (false, true), (false, false), (true, true), (false, true)]);
+    }
 }

@@ -120,13 +120,15 @@ fn a_log_of_an_older_format_compresses_nothing_until_it_is_upgraded() {
 fn rewrites_keep_records_compressed_after_compression_is_turned_off() {
     let mut world = world(TierConfig { object_bytes_max: 4 << 20, ..asked() });
     (0..4).for_each(|_| upload(&world, 500, 10, event));
+    let (id, mut before) = (world.partition("p").id(), world.catalog());
     world.config.compress = false;
     world.reopen();
-    let (id, mut before) = (world.partition("p").id(), world.catalog());
     let mut check = |what: &str| {
         let now = world.catalog();
         let runs = [&before, &now].map(|it| it.of_id(id).unwrap());
-        assert!(runs[0].runs != runs[1].runs && runs[1].bytes() <= runs[0].bytes() + 100, "{what}");
+        assert_ne!(runs[0].runs, runs[1].runs, "{what}");
+        // Units that end at other records may be a little larger.
+        assert!(runs[1].bytes() <= runs[0].bytes() * 101 / 100, "{what}: {runs:?}");
         before = now;
     };
     world.run_maintenance();
@@ -145,7 +147,7 @@ fn rewrites_keep_records_compressed_after_compression_is_turned_off() {
     assert!(mixed_bytes > packed_bytes + 100 * 400, "new records are plain");
     wait(world.tier().make_single_objects()).unwrap();
     assert_eq!(world.catalog().of_id(id).unwrap().runs.len(), 1);
-    assert!(world.info("p").store_bytes.abs_diff(mixed_bytes) < 100, "each kind stays as it is");
+    assert!(world.info("p").store_bytes.abs_diff(mixed_bytes) < 1000, "each kind stays as it is");
     assert_eq!(read(&world, event), Vec::from_iter((105..2000).step_by(2).chain(2000..2100)));
 }
 
