@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
-use thalweg::{AppendResult, Partition, Record, Ticket};
+use thalweg::{AppendResult, Batch, Partition, Ticket};
 use thalweg_io::parker::Parker;
 
 use crate::Result;
@@ -30,19 +30,19 @@ pub(crate) fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Resu
 }
 
 /// The same record for every append.
-pub(crate) fn repeated() -> impl Fn(u64) -> Record {
+pub(crate) fn repeated() -> impl Fn(u64) -> Batch {
     let record = record();
-    move |_| record.clone()
+    move |_| record.clone().into()
 }
 
-/// Like [`open`], with `record(appends sent)`, while `go_on(appends sent, when the next is due)` holds.
+/// Like [`open`], with `batch(appends sent)`, while `go_on(appends sent, when the next is due)` holds.
 ///
 /// # Errors
 /// An append fails.
 pub(crate) fn open_while(
     partitions: &[Partition],
     per_s: f64,
-    record: impl Fn(u64) -> Record,
+    batch: impl Fn(u64) -> Batch,
     go_on: impl Fn(u64, Instant) -> bool,
 ) -> Result<Loaded> {
     set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
@@ -61,7 +61,7 @@ pub(crate) fn open_while(
             if over || due > now {
                 break due;
             }
-            flying.push_back((due, partitions[sent as usize % partitions.len()].append(record(sent))));
+            flying.push_back((due, partitions[sent as usize % partitions.len()].append(batch(sent))));
             sent += 1;
         };
         let now = Instant::now();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record};
+use thalweg::{Batch, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::TierConfig;
 use tokio::runtime::{Builder, Runtime};
@@ -25,6 +25,10 @@ const TOPIC: &str = "events";
 /// The slow store: S3's time to the first byte, over a link of 1 Gbit/s.
 const GET_MS: u64 = 30;
 const LINK_BYTES_PER_S: u64 = 125_000_000;
+/// Nearer to a disk's limit on operations, that limit alone would decide the p99.
+const APPENDS_PER_S: u32 = 2000;
+/// An append of up to this size is not compressed on its way to the WAL.
+const SMALL_APPEND_BYTES: usize = 3000;
 
 fn store() -> Result<(Runtime, Arc<Delayed>)> {
     Ok((
@@ -127,13 +131,13 @@ pub(super) fn upload_by_broker(case: &Case<'_>, is_scanned: bool) -> Result<Foun
     served.close().map(|()| found)
 }
 
-/// 5,000 appends a second to a local partition, while another partition's backlog is uploaded.
+/// Appends to a local partition, while another partition's backlog is uploaded.
 pub(super) fn p99_beside_upload(case: &Case<'_>) -> Result<Found> {
     let (runtime, store) = store()?;
     let (bed, _) = backlog(case, &runtime, store)?;
     let hot = bed.engine.create("hot", PartitionConfig::default().with_tiered(false))?;
     case.bench.settle(&bed.engine)?;
-    let (loaded, ns) = append_beside(&hot, 5000, || Ok(timed(|| bed.upload())?.1))?;
+    let (loaded, ns) = append_beside(&hot, APPENDS_PER_S, || Ok(timed(|| bed.upload())?.1))?;
     bed.close(case.bench)?;
     Ok(vec![
         ("p99", Unit::Us, us(&loaded.latency, 0.99)),
@@ -141,20 +145,22 @@ pub(super) fn p99_beside_upload(case: &Case<'_>) -> Result<Found> {
     ])
 }
 
-/// 10,000 single appends a second to 100 partitions in turn, which sealing copies four times in a trial.
+/// Small appends to 100 partitions in turn, which sealing copies four times in a trial.
 pub(super) fn p99_beside_sealing(case: &Case<'_>) -> Result<Found> {
-    const PER_S: f64 = 10_000.0;
     let engine = case.bench.engine(FOLDER, |config| {
         let age_ms = (case.bench.time().as_millis() as u64).div_ceil(4);
         (config.segment.seal_age_max_ms, config.segment.check_interval_ms) = (age_ms, age_ms.div_ceil(10));
         config.segment.promote_partitions_max = 0;
     })?;
     let all = partitions::create(&engine, 100, case.partition_config())?;
-    let record = |nth| Record::new(case.shared_value(nth % case.records));
-    let total = (PER_S * case.bench.effort.seconds) as u64;
-    let loaded = clock::open_while(&all, PER_S, record, |sent, _| sent < total)?;
+    let record = |nth: u64| Record::new(case.shared_value(nth % case.records));
+    let count = (SMALL_APPEND_BYTES / case.value_bytes).max(1) as u64;
+    let batch = |nth: u64| Batch::Many((nth * count..(nth + 1) * count).map(record).collect());
+    let total = (f64::from(APPENDS_PER_S) * case.bench.effort.seconds) as u64;
+    let loaded = clock::open_while(&all, APPENDS_PER_S.into(), batch, |sent, _| sent < total)?;
     let stored = all.iter().map(|it| Ok(it.info().wait()?.bytes as f64)).sum::<Result<f64>>()?;
     engine.close()?;
-    let stored = ("stored / values", Unit::Ratio, stored / (total as f64 * case.value_bytes as f64));
+    let stored =
+        ("stored / values", Unit::Ratio, stored / ((total * count) as f64 * case.value_bytes as f64));
     Ok(vec![("p99", Unit::Us, us(&loaded.latency, 0.99)), stored])
 }
