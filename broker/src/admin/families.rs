@@ -357,7 +357,7 @@ fn topics(topics: &[TopicFigures]) -> Vec<Family> {
         ),
         gauge(
             "topic_store_size",
-            "Bytes of a topic's batches in the object store.",
+            "Bytes of a topic's batches in the object store, after compression.",
             Some(Unit::Bytes),
             sizes(TopicFigures::store_bytes),
         ),

@@ -25,7 +25,12 @@ fn a_diskless_topic_has_a_size_and_its_bucket_a_status() {
         });
         let described = broker.run("topic describe clicks --json").json().remove(0);
         let bytes = described["partitions"][0]["bytes"].as_u64().unwrap();
-        assert!((10_000..15_000).contains(&bytes), "{described}");
+        // Only merged records are compressed.
+        let status = broker.run(&format!("tier status --from {bucket} --json")).json().remove(0);
+        let merged = status["partitions"].as_array().unwrap().iter().find(|it| it["end"] == 100);
+        assert!(merged.is_none_or(|it| it["bytes"] == bytes && bytes < 5000), "{described} {status}");
+        let unpacked_bytes = merged.map_or(bytes, |it| it["unpacked_bytes"].as_u64().unwrap());
+        assert!((10_000..15_000).contains(&unpacked_bytes), "{described} {status}");
         broker.run(&format!("tier verify --from {bucket}/")).succeeds();
     }
 }

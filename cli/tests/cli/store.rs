@@ -16,8 +16,9 @@ pub(crate) struct Observed {
 impl Observed {
     /// Starts it with these further keys of `[store]`, and creates a topic to have something to upload.
     pub(crate) fn start(home: &Home, store_settings: &str) -> Observed {
+        // The records of `bench produce` would shrink to almost nothing.
         let settings = format!(
-            "admin.address = \"127.0.0.1:0\"\ntier.upload_age_max_ms = 50\n\
+            "admin.address = \"127.0.0.1:0\"\ntier.upload_age_max_ms = 50\ntier.compress = false\n\
              [store]\nurl = \"file://{}\"\n{store_settings}\n\
              [engine]\nwal.file_bytes = 4194304\ncache.bytes = 33554432\ncommit.strategy = \"dsync\"\n",
             home.path("store").display()
