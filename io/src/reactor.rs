@@ -53,8 +53,6 @@ struct Inner {
     tasks: RefCell<Option<Rc<LocalExecutor<'static>>>>,
     /// Whether a task has asked for the present call of `run_tasks` to end.
     is_turn_over: Cell<bool>,
-    /// How many more long steps may start, and the tasks that wait for one.
-    long_steps: RefCell<(u64, Vec<Waker>)>,
     /// The payload of the first panic in a task.
     panic: RefCell<Option<Box<dyn Any + Send>>>,
 }
@@ -116,7 +114,6 @@ impl<B: Backend> Reactor<B> {
                 next_timer: Cell::new(0),
                 tasks: RefCell::new(Some(Rc::new(LocalExecutor::new()))),
                 is_turn_over: Cell::new(false),
-                long_steps: RefCell::new((u64::MAX, Vec::new())),
                 panic: RefCell::new(None),
             }),
             backend: PhantomData,
@@ -189,7 +186,6 @@ impl<B: Backend> Reactor<B> {
     pub fn shutdown(&self) {
         let tasks = self.inner.tasks.borrow_mut().take();
         drop(tasks);
-        self.inner.long_steps.take();
         let timers = std::mem::take(&mut *self.inner.timers.borrow_mut());
         drop(timers);
     }
@@ -369,28 +365,11 @@ impl<B: Backend> Reactor<B> {
         Sleep { reactor: self.clone(), at: self.now().plus_us(micros), id }
     }
 
-    /// As [`yield_now`](Self::yield_now), but no task takes another step in this turn. Call it before a
-    /// *long step*, which takes tens of microseconds, so that a commit waits for at most one of them.
+    /// As [`yield_now`](Self::yield_now), but no task takes another step in this turn. Call it between steps
+    /// that take tens of microseconds, so that a commit waits for at most one of them.
     pub async fn yield_turn(&self) {
         self.inner.is_turn_over.set(true);
         self.yield_now().await;
-        std::future::poll_fn(|context| {
-            let (left, waiting) = &mut *self.inner.long_steps.borrow_mut();
-            if *left == 0 {
-                waiting.push(context.waker().clone());
-                return Poll::Pending;
-            }
-            *left -= 1;
-            Poll::Ready(())
-        })
-        .await;
-    }
-
-    /// Lets tasks take `count` [long steps](Self::yield_turn) until the next call.
-    pub fn allow_long_steps(&self, count: u64) {
-        let (left, waiting) = &mut *self.inner.long_steps.borrow_mut();
-        *left = count;
-        waiting.drain(..).for_each(Waker::wake);
     }
 
     /// Ends the caller's step. A turn of the shard runs a few steps.

@@ -19,8 +19,6 @@ const DEPTH_MAX: u32 = 16;
 const REQUEST_NS_MAX: u64 = 20_000_000;
 /// How often a waiting request checks whether it is still throttled, µs.
 const RECHECK_US: u64 = 5000;
-/// A step packs 12 KiB, and the bytes of a commit may unpack to several times as many.
-const COMMIT_BYTES_PER_LONG_STEP: u64 = 512;
 /// The bounds of the pace of prewriting, in zeros per byte that commits write.
 const PREWRITE_PACE: (f64, f64) = (1.25, 32.0);
 
@@ -193,15 +191,6 @@ impl Scheduler {
     /// The typical size of this shard's commits, bytes. 0 if no commits are active on the device.
     pub(crate) fn commit_bytes(&self) -> u64 {
         if self.device.has_commits(self.reactor.now()) { self.load.get().commit_bytes() } else { 0 }
-    }
-
-    /// How many steps of compressing or unpacking a commit in flight allows. The first overlaps the device's
-    /// time. A larger commit allows more, so that maintenance outruns the records that it brings.
-    pub(crate) fn long_steps_per_commit(&self) -> u64 {
-        match self.is_throttled(Class::Maintenance) {
-            true => 1 + self.commit_bytes().saturating_sub(BLOCK as u64) / COMMIT_BYTES_PER_LONG_STEP,
-            false => u64::MAX,
-        }
     }
 
     /// The recent rate of this shard's batches. 0 if no commits are active on the device.

@@ -63,11 +63,7 @@ impl Shard {
             if reaped {
                 polling.had_no_gap();
             }
-            self.core.reactor.allow_long_steps(self.core.scheduler.long_steps_per_commit());
             busy = true;
-        }
-        if self.committer.in_flight.is_empty() {
-            self.core.reactor.allow_long_steps(u64::MAX);
         }
         busy |= self.committer.wake_callers();
         self.core.mailbox.forecast.set_busy(self.has_commits(), now);
