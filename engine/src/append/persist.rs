@@ -150,12 +150,17 @@ impl Pipeline {
         if !formed.is_admitted_early {
             show_to_derived(&state.derived, &self.assigned);
         }
+        self.release_parts(formed);
+        GroupWrite { file, position, bytes }
+    }
+
+    /// Frees the callers' records, which are in the tail cache now.
+    fn release_parts(&mut self, formed: &Formed) {
         self.assigned.clear();
         if self.compression.has_shrunk() {
             // Two such groups empty an appender's buffer, so it has to refill that during their writes.
             formed.appenders.iter().for_each(|(status, _)| status.notify());
         }
-        GroupWrite { file, position, bytes }
     }
 }
 
