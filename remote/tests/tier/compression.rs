@@ -262,6 +262,19 @@ fn on_a_slow_link_an_object_ends_early_if_its_records_stop_shrinking() {
     world.check_store(&*world.store);
 }
 
+#[test]
+fn the_rest_of_an_object_that_ended_early_is_uploaded_without_waiting_to_be_due_again() {
+    let mut world = World::on(Hooked::new(Arc::new(Memory::default()), SlowStart::default()));
+    world.config = TierConfig { object_bytes_max: 4 << 20, upload_bytes_min: 1_000_000, ..asked() };
+    world.reopen();
+    world.create("p", 1 << 30);
+    upload(&world, 100, 10, |_| vec![0; 1000]);
+    for value in noise(1_000_000).chunks(10_000) {
+        world.partition("p").append(Record::new(value.to_vec())).wait().unwrap();
+    }
+    world.until("the noise is uploaded", |world| world.info("p").store_end == Some(Offset(200)));
+}
+
 /// The most memory that the process has had since the last call.
 fn take_peak_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -181,6 +181,10 @@ impl Uploader {
             (size.bytes, sent_at) = (size.bytes + new_bytes, Instant::now());
             size.unpacked_bytes +=
                 uploaded.iter().flat_map(|it| &it.runs).map(Run::unpacked_bytes).sum::<u64>();
+            // The records that an object left out by ending early are still due.
+            if uploaded.iter().any(|it| it.object.bytes >= stop_bytes) {
+                cx.shared.pace.is_saturated.store(true, Relaxed);
+            }
             let ids = BTreeSet::from_iter(uploaded.iter().flat_map(|it| &it.runs).map(|run| run.partition));
             entries.describe(&cx).await;
             let changes = |catalog: &Catalog| {
