@@ -45,7 +45,8 @@ impl ManifestLog {
                     Err(error) => Err(error),
                 };
                 if let Err(error) = deleted {
-                    tracing::warn!(%error, "cannot delete old versions of the remote manifest; will retry");
+                    // No warning, because the end of a short run cancels this too.
+                    tracing::debug!(%error, "cannot delete old versions of the remote manifest; will retry");
                 }
             }
         })
