@@ -55,7 +55,7 @@ impl Pipeline {
     pub(super) fn reserve_cache(&self, state: &mut State, first: u64, waiting: u64) -> bool {
         let Some(active) = &state.wal.active else { return false };
         let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
-        // A chunk is left once it lacks this much, so a larger reservation would waste most of the cache.
+        // The cache starts a new chunk when less remains, so a larger reservation would waste most of it.
         let grown = self.unpacked_bytes_max().min(state.cache.chunk_bytes() as u64 / 2);
         let bytes = waiting.min(grown.max(self.config.group.bytes_max.into())).max(first);
         let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);

@@ -30,9 +30,9 @@ pub(crate) struct Encoder {
     unit: Vec<u8>,
     /// Whether the last unit has shrunk. The next then needs no trial.
     has_shrunk: bool,
-    /// Whether a trial has passed in vain since a unit last shrank, as one does if only the framing of small
-    /// records repeats. A trial must then save as much as a unit.
-    was_misled: bool,
+    /// Whether a sample has shrunk but its unit has not, since a unit last shrank. That happens if only the
+    /// framing of small records shrinks.
+    had_false_positive: bool,
 }
 
 impl Encoder {
@@ -41,7 +41,7 @@ impl Encoder {
             Codec::Lz4 => Compressor::Lz4(Box::default()),
             Codec::Zstd => Compressor::Zstd(CCtx::create()),
         };
-        Encoder { compressor, unit: Vec::new(), has_shrunk: false, was_misled: false }
+        Encoder { compressor, unit: Vec::new(), has_shrunk: false, had_false_positive: false }
     }
 
     pub(super) fn codec(&self) -> Codec {
@@ -52,7 +52,8 @@ impl Encoder {
     }
 
     /// Makes a [`unit`](Self::unit) of `bytes`, which hold these batches without padding, and returns its
-    /// header. That spoils `bytes`. They stay as they are if they do not shrink, or if no unit may hold them.
+    /// header. That overwrites the headers in `bytes`. If they do not shrink, or if no unit may hold them,
+    /// it returns None and leaves them as they were.
     ///
     /// If a batch `was_packed`, any saving is enough.
     pub(crate) fn pack(
@@ -109,7 +110,7 @@ impl Encoder {
         let tried = (bytes.len() / TRIED_ONE_IN).max(TRIAL_BYTES_MIN);
         let has_trial = !self.has_shrunk && !was_packed && bytes.len() >= 2 * tried;
         if has_trial {
-            let saved_min = tried / if self.was_misled { SAVED_ONE_IN } else { TRIAL_SAVED_ONE_IN };
+            let saved_min = tried / if self.had_false_positive { SAVED_ONE_IN } else { TRIAL_SAVED_ONE_IN };
             let sample = &bytes[(bytes.len() - tried) / 2..][..tried];
             if self.run(shard, &[], sample).await? - PREFIX_BYTES > tried - saved_min {
                 return None;
@@ -118,7 +119,7 @@ impl Encoder {
         let len = self.run(shard, batches, bytes).await?;
         let saved_min = if was_packed { 0 } else { bytes.len() / SAVED_ONE_IN };
         let shrinks = len.next_multiple_of(8) + saved_min < bytes.len();
-        self.was_misled = !shrinks && (has_trial || self.was_misled);
+        self.had_false_positive = !shrinks && (has_trial || self.had_false_positive);
         shrinks.then_some(len)
     }
 

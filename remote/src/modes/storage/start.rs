@@ -111,8 +111,8 @@ impl Inner {
     }
 }
 
-/// Raises the engine in memory once the node's disk has the newest format, so that the partitions that are
-/// open by then are compressed too.
+/// Upgrades the in-memory engine's format once the node's disk has the newest one, so that the partitions
+/// that are open by then are compressed too.
 async fn follow_format(memory: Log, disk: Log) {
     while memory.format_version() < NEWEST_VERSION {
         tokio::time::sleep(Duration::from_secs(5)).await;
