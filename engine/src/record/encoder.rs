@@ -31,7 +31,7 @@ pub(crate) struct Encoder {
     /// Whether the last unit has shrunk. The next then needs no trial.
     has_shrunk: bool,
     /// Whether a sample has shrunk but its unit has not, since a unit last shrank. That happens if only the
-    /// framing of small records shrinks.
+    /// framing of small records repeats. A sample must then save as much as a unit.
     had_false_positive: bool,
 }
 
