@@ -39,7 +39,7 @@ impl Pipeline {
             let end = active.position + GROUP_OVERHEAD + 2 * BLOCK as u64 + reserve;
             state.wal.file_bytes.saturating_sub(end)
         });
-        // A group may grow into all that its cache chunk has left, but no further.
+        // No space is reserved for a group's growth, so it gets only what its cache chunk has left.
         let chunk = (state.cache.spare_bytes() as u64).saturating_sub(BLOCK as u64);
         let group = self.unpacked_bytes_max().min(chunk).max(self.config.group.bytes_max.into());
         group.saturating_sub(GROUP_OVERHEAD).min(file)
@@ -55,9 +55,7 @@ impl Pipeline {
     pub(super) fn reserve_cache(&self, state: &mut State, first: u64, waiting: u64) -> bool {
         let Some(active) = &state.wal.active else { return false };
         let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
-        // The cache starts a new chunk when less remains, so a larger reservation would waste most of it.
-        let grown = self.unpacked_bytes_max().min(state.cache.chunk_bytes() as u64 / 2);
-        let bytes = waiting.min(grown.max(self.config.group.bytes_max.into())).max(first);
+        let bytes = waiting.min(u64::from(self.config.group.bytes_max)).max(first);
         let len = (bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let len = if fits_chunk(state, first) { len.min(state.cache.chunk_bytes()) } else { len };
