@@ -16,6 +16,9 @@ use crate::segment::read::ReadError;
 /// The batches in one compressed unit. Larger units shrink only a few percent more, and a read of one record
 /// unpacks its whole unit.
 const UNIT_BYTES: u32 = 128 << 10;
+/// Once this much of a run has not shrunk, as much again is stored without a trial, up to the maximum.
+const UNTRIED_BYTES_MIN: usize = 256 << 10;
+const UNTRIED_BYTES_MAX: usize = 1 << 20;
 
 /// A segment under construction. It has the format of a shard's segment files, so the same tools read it.
 #[derive(Debug, Default)]
@@ -24,6 +27,8 @@ pub struct SegmentImage {
     compresses: bool,
     /// None until a batch needs it.
     packer: Option<Packer>,
+    /// How many more bytes bypass the packer.
+    untried_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -32,6 +37,8 @@ struct Stored {
     /// The number of bytes before `bytes` that `take_front` has removed.
     taken: u64,
     index: IndexBuilder,
+    /// The bytes of the current run since its last unit.
+    plain_bytes: usize,
 }
 
 impl Stored {
@@ -41,6 +48,7 @@ impl Stored {
 
     fn add(&mut self, header: &BatchHeader, bytes: &[u8]) {
         self.index.add(header, self.len());
+        self.plain_bytes = if header.is_unit() { 0 } else { self.plain_bytes + bytes.len() };
         stretches(bytes).for_each(|stretch| self.bytes.extend_from_slice(stretch));
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
     }
@@ -52,25 +60,32 @@ impl SegmentImage {
     #[must_use]
     pub fn within(mut bytes: Vec<u8>, compresses: bool) -> SegmentImage {
         bytes.clear();
-        SegmentImage { stored: Stored { bytes, ..Stored::default() }, compresses, packer: None }
+        SegmentImage { stored: Stored { bytes, ..Stored::default() }, compresses, ..SegmentImage::default() }
     }
 
     /// Starts the run of a partition at `base_offset`; partitions come in ascending order.
     pub fn begin_run(&mut self, partition: PartitionId, base_offset: Offset) {
         self.stored.index.begin_run(partition, base_offset);
+        self.stored.plain_bytes = 0;
+        self.untried_bytes = 0;
     }
 
     /// Adds the next batch of the run. If it `was_packed`, it stays compressed in any image.
     pub fn add(&mut self, batch: &BatchView, was_packed: bool) {
-        if !self.compresses && !was_packed {
+        if !was_packed && (!self.compresses || self.untried_bytes > 0) {
+            self.untried_bytes = self.untried_bytes.saturating_sub(batch.bytes().len());
             return self.add_stored(batch.header(), batch.bytes());
         }
+        let plain_before = self.stored.plain_bytes;
         let packer = self.packer.get_or_insert_with(|| Packer::new(Codec::Zstd, UNIT_BYTES));
         for (header, bytes) in packer.push(batch.header(), batch.bytes(), was_packed) {
             self.stored.add(&header, bytes);
         }
         if packer.held_bytes() >= UNIT_BYTES as usize {
             self.flush();
+        }
+        if self.stored.plain_bytes > plain_before.max(UNTRIED_BYTES_MIN) {
+            self.untried_bytes = self.stored.plain_bytes.min(UNTRIED_BYTES_MAX);
         }
     }
 
@@ -121,7 +136,7 @@ impl SegmentImage {
     /// not taken yet, the footer and the trailer.
     #[must_use]
     pub fn finish(self, identity: SegmentIdentity) -> (Vec<u8>, Footer, Trailer) {
-        let (batch_bytes, Stored { mut bytes, taken, index }) = (self.stored.len(), self.stored);
+        let (batch_bytes, Stored { mut bytes, taken, index, .. }) = (self.stored.len(), self.stored);
         bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
         let footer = index.into_footer();
         let mut trailer = identity.trailer(taken + bytes.len() as u64, batch_bytes);
@@ -176,6 +191,7 @@ impl CheckedEntry {
 #[cfg(test)]
 mod tests {
     use thalweg_io::AlignedBuf;
+    use thalweg_io::sim::SimRandom;
 
     use super::*;
     use crate::ids::{FileNumber, LeaderEpoch, ShardId};
@@ -184,7 +200,10 @@ mod tests {
     use crate::segment::{TRAILER_BYTES, decode_footer};
 
     fn batch(partition: u32, base: u64, span: u32, len: usize) -> BatchView {
-        let mut bytes = vec![7; BATCH_HEADER_BYTES + len];
+        batch_of(partition, base, span, vec![7; BATCH_HEADER_BYTES + len])
+    }
+
+    fn batch_of(partition: u32, base: u64, span: u32, mut bytes: Vec<u8>) -> BatchView {
         let mut header = BatchHeader {
             crc: 0,
             len: bytes.len() as u32,
@@ -207,6 +226,20 @@ mod tests {
         let plain = check(false, [false; 3]);
         assert!(plain > 80_000 && check(true, [false; 3]) < 1000);
         assert!((50_000..51_000).contains(&check(false, [false, true, false])));
+    }
+
+    #[test]
+    fn compression_resumes_soon_after_a_long_stretch_of_noise() {
+        const LEN: usize = 32 << 10;
+        let (mut image, mut random) = (SegmentImage::within(Vec::new(), true), SimRandom::new(1, "noise"));
+        image.begin_run(PartitionId(1), Offset(0));
+        for base in 0..400 {
+            let byte = |_| if base < 200 { random.draw() as u8 } else { 7 };
+            image.add(&batch_of(1, base, 1, (0..LEN).map(byte).collect()), false);
+        }
+        image.end_run(Offset(400));
+        let after_noise = image.batch_bytes() - 200 * LEN;
+        assert!(after_noise <= UNTRIED_BYTES_MAX + UNIT_BYTES as usize, "{after_noise} B");
     }
 
     /// Returns the stored bytes of three batches.
