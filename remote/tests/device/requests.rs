@@ -80,5 +80,5 @@ async fn an_idle_log_writes_nothing_and_lists_about_once_a_minute() {
     let requests = store.take();
     println!("a day has {} requests", requests.len() * 24 / HOURS);
     assert!(!requests.contains(&Operation::Create), "{requests:?}");
-    assert!(requests.len() * 24 / HOURS <= 2000, "{requests:?}");
+    assert!(requests.len() * 24 / HOURS <= 1900, "{requests:?}");
 }
