@@ -25,7 +25,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     // On a slow disk commits would overlap, and the trace would not pair each write with its sync.
     config.group.in_flight_max = 1;
-    // Nothing but groups is to be written meanwhile.
+    // Nothing but groups is to be written meanwhile. One prepared file holds them all.
+    (config.prepare_log, config.wal.file_bytes, config.cache.bytes) = (true, 16 << 20, 32 << 20);
     config.wal.idle_marker_delay_us = 60_000_000;
     config.segment.check_interval_ms = 60_000;
     let engine = Engine::open(config)?;
