@@ -102,7 +102,7 @@ pub(crate) fn advance_ring(core: &Core) -> Result<bool, PrepareError> {
     let has_spares = missing == 0
         && wal.filling.is_none()
         && !wal.spares.is_empty()
-        && wal.spares.iter().all(|spare| spare.filled_to >= wal.file_bytes);
+        && wal.spares.iter().all(|spare| spare.filled_to >= spare.len);
     let unwritten = files_to_retire(wal);
     if has_spares && unwritten.is_empty() && wal.retiring.is_empty() {
         return Ok(true);

@@ -22,12 +22,18 @@ impl Recovering {
             let found = self.scan.files.iter().find(|found| found.number == spare.number);
             // Until a cut is recorded, the groups after it must stay intact, even in an extended file.
             let found = found.filter(|found| !matches!(found.life, Life::Live(_)));
-            if let Some(found) = found.filter(|found| found.len != wal.file_bytes) {
-                let from = found.len.min(wal.file_bytes) / BLOCK as u64 * BLOCK as u64;
-                zero_fill(&scheduler, spare.id, from, wal.file_bytes).await?;
-                self.reactor.run(Op::Truncate { file: spare.id, len: wal.file_bytes }).await?;
+            if let Some(found) = found.filter(|found| found.len != spare.len) {
+                let from = found.len.min(spare.len) / BLOCK as u64 * BLOCK as u64;
+                zero_fill(&scheduler, spare.id, from, spare.len).await?;
+                self.reactor.run(Op::Truncate { file: spare.id, len: spare.len }).await?;
                 self.reactor.run(Op::Sync { file: spare.id }).await?;
             }
+        }
+        if let Some(active) = wal.short_file()
+            && self.scan.files.iter().any(|found| found.number == active.number && found.len > active.len)
+        {
+            // A crash has interrupted its growth or its shrinking. The excess only wastes space.
+            let _ = self.reactor.run(Op::Truncate { file: active.id, len: active.len }).await;
         }
         // Fill only after the last group: a failed write could corrupt acknowledged records.
         let used = wal.active.iter().chain(&wal.full).filter(|file| !file.is_resized);
@@ -56,10 +62,10 @@ impl Recovering {
         // The other spares may hold groups after a cut, which must stay intact.
         let is_free = |number| self.scan.files.iter().any(|it| it.number == number && it.life == Life::Spare);
         for spare in wal.spares.iter_mut().filter(|spare| is_free(spare.number)) {
-            spare.filled_to = written(spare.id);
+            spare.filled_to = written(spare.id).min(spare.len);
         }
         for file in wal.full.iter_mut().chain(&mut wal.active) {
-            file.filled_to = written(file.id);
+            file.filled_to = written(file.id).min(file.len);
         }
     }
 

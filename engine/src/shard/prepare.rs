@@ -14,6 +14,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::prepare::{PrepareError, PrepareReply};
 use crate::maintain::full_ring::{advance_ring, require_ring_space, ring_files};
 use crate::state::Core;
+use crate::wal::growth::Sizing;
 
 /// How often the task looks at the ring, µs.
 const RECHECK_US: u64 = 5000;
@@ -38,6 +39,7 @@ pub(super) fn start_preparing(core: &Rc<Core>, reply: Arc<PrepareReply>) {
     }
     core.state_mut().preparation.replies.push(reply);
     if is_first {
+        core.state_mut().wal.sizing = Sizing::Full;
         core.maintain.notify(usize::MAX);
         let task_core = core.clone();
         core.reactor.spawn(async move {
