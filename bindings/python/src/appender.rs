@@ -45,11 +45,10 @@ impl Waiter {
         Ok(self.durability.reached(offset).await.map_err(|error| self.partition.named(error))?.0)
     }
 
-    async fn all_before(self, end: Offset) -> Result<u64, Failure> {
-        match end.0.checked_sub(1) {
-            Some(last) => self.reached(Offset(last)).await,
-            None => Ok(0),
-        }
+    /// Commits the records that were appended before this call, and returns the durable end.
+    fn flush(&self) -> impl Future<Output = Result<u64, Failure>> + use<> {
+        let (flushing, partition) = (self.durability.flush(), self.partition.clone());
+        async move { Ok(flushing.await.map_err(|error| partition.named(error))?.0) }
     }
 }
 
@@ -130,7 +129,7 @@ impl Appender {
     }
 
     fn flush(&self) -> PyResult<Operation> {
-        Ok(Operation::start(self.waiter.clone().all_before(Offset(self.end()?))))
+        own(&self.state).map(|_| Operation::start(self.waiter.flush()))
     }
 
     /// None in a forked child, which leaves its parent's `with` blocks on exit.
@@ -141,7 +140,7 @@ impl Appender {
         let mut state = lock(&self.state);
         let end = state.end();
         let open = std::mem::replace(&mut *state, State::Closed { end });
-        let flushing = self.waiter.clone().all_before(end);
+        let flushing = self.waiter.flush();
         Some(Operation::start(async move {
             let flushed = flushing.await;
             // Not before the flush: a refusal of a dropped appender counts as a loss.

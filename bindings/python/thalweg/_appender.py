@@ -112,7 +112,7 @@ class Appender:
             return await wait_async(operation)
 
     def flush(self) -> int:
-        """Waits until the appended records are durable, and returns `durable_end`."""
+        """Ends any linger, waits until the appended records are durable, and returns `durable_end`."""
         with _ending(self._native.flush()) as operation:
             return wait(operation)
 

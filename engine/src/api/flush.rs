@@ -31,7 +31,7 @@ pub struct Resumed {
 
 impl Partition {
     /// Waits until the earlier appends are durable, also those with [`Ack::Accepted`], and returns the offset
-    /// after them. For a replica it returns the high watermark.
+    /// after them. For a replica it returns the high watermark. It ends the wait of `group.linger_us`.
     ///
     /// It covers every append since the log was opened. If one is refused and its ticket is dropped unread,
     /// that is a *loss*, and `flush` fails permanently. To go on, call [`resume`], and pass the mark that it
@@ -115,6 +115,7 @@ impl Partition {
     /// Waits until each earlier append is durable or refused. Returns the offset after them.
     pub(super) async fn earlier_appends(&self) -> Result<Offset, FetchError> {
         self.link.mailbox.check_process()?;
+        let _flushing = self.link.mailbox.begin_flush();
         if let Some(appender) = self.link.mailbox.appenders.writing(self.id) {
             let end = appender.end();
             appender.wait_for(self.link.mailbox.driver.get().copied(), || appender.has_stored(end)).await?;

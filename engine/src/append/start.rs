@@ -175,7 +175,7 @@ impl Committer {
     /// How long the oldest queued request waits for others, µs.
     pub(crate) fn linger_us(&self) -> u64 {
         let for_burst = if self.core.mailbox.has_open_burst() { BURST_WAIT_US } else { 0 };
-        for_burst.max(self.core.config.group.linger_us.into())
+        for_burst.max(self.core.mailbox.linger_us().into())
     }
 
     /// Until when the queued requests wait for more callers, if they do.
@@ -207,6 +207,9 @@ impl Committer {
         let formed = self.pipeline.form(&mut core.state_mut(), now, is_ready);
         if let Some(formed) = formed {
             self.write_group(formed);
+        }
+        if core.state().arrivals.is_empty() {
+            core.mailbox.linger.restart();
         }
         core.state().arrivals.len() < queued
     }

@@ -22,6 +22,7 @@ pub(crate) mod forecast;
 mod format;
 pub(crate) mod gate;
 pub(crate) mod hold;
+pub(crate) mod linger;
 pub(crate) mod loss;
 pub(crate) mod prepare;
 pub(crate) mod priority;

@@ -21,6 +21,7 @@ use crate::mailbox::closing::Closing;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::gate::UploadGate;
+use crate::mailbox::linger::Linger;
 use crate::mailbox::priority::Classify;
 use crate::mailbox::progress::Progress;
 use crate::mailbox::refusal::ShardLosses;
@@ -109,6 +110,7 @@ pub(crate) struct Mailbox {
     pub io_policy: Arc<SharedPolicy>,
     maintenance: Mutex<MaintenanceConfig>,
     pub forecast: Forecast,
+    pub linger: Linger,
     pub progress: Progress,
     /// See [`ShardStats::last_backup_ms`](crate::ShardStats::last_backup_ms).
     pub last_backup_ms: AtomicU64,
@@ -157,6 +159,7 @@ impl Mailbox {
             io_policy: Arc::default(),
             maintenance: Mutex::default(),
             forecast: Forecast::default(),
+            linger: Linger::default(),
             progress: Progress::default(),
             last_backup_ms: AtomicU64::new(0),
             format_version: AtomicU8::new(0),

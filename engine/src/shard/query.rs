@@ -145,6 +145,7 @@ fn restate(core: &Core, id: PartitionId, stated: PartitionConfig, slot: ControlS
     let control = Box::new(Control::Configure { partition: id, config: stated });
     let request = ControlRequest { control, trim: TrimKind::Local, reply };
     state.queue(Arrival::Control(request), core.reactor.now());
+    core.mailbox.end_linger();
 }
 
 fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {

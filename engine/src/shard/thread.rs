@@ -16,6 +16,7 @@ use crate::mailbox::Mailbox;
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::closing::Phase;
 use crate::mailbox::forecast::Forecast;
+use crate::mailbox::linger::Linger;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::Device;
@@ -166,6 +167,7 @@ pub(crate) async fn finish_open(
     let shard = recovering.shard();
     let mut mailbox = Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake());
     mailbox.forecast = Forecast::new(config);
+    mailbox.linger = Linger::new(config.group.linger_us);
     mailbox.io_policy.set(config.io_policy);
     mailbox.set_maintenance(config.maintenance);
     let mailbox = Arc::new(mailbox);

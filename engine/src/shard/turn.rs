@@ -169,6 +169,11 @@ impl Shard {
             self.core.mailbox.release(budget);
             return;
         }
+        // Only records gain by a linger. A commit group holds at most one cross-shard atomic append, and a
+        // flush on another shard may be waiting for this part.
+        if matches!(arrival, Arrival::Control(_) | Arrival::Appender(_)) || arrival.is_atomic() {
+            self.core.mailbox.end_linger();
+        }
         state.queue(arrival, now);
     }
 

@@ -49,6 +49,18 @@ fn dropped_tickets(
     Ok(())
 }
 
+fn sync_on_demand(dir: &Path) -> Result<(), Box<dyn Error>> {
+    use thalweg::{Config, Engine, PartitionConfig};
+
+    let mut config = Config::new(dir);
+    config.group.linger_us = 1_000_000; // a commit waits up to 1 s for more appends
+    let engine = Engine::open(config)?;
+    let samples = engine.open_or_create("samples", PartitionConfig::default())?;
+    (0..100).for_each(|n| drop(samples.append(format!("sample {n}"))));
+    samples.flush().wait()?; // commits them now
+    Ok(engine.close()?)
+}
+
 fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
 
@@ -185,6 +197,7 @@ fn rust_examples_run_twice_on_one_directory() {
     for _ in 0..2 {
         readme(dir.path()).expect("the README example runs");
         guide(dir.path()).expect("the library guide runs");
+        sync_on_demand(dir.path()).expect("the example of a linger runs");
         many_partitions(other.path()).expect("the example of many partitions runs");
     }
     let engine = thalweg::Engine::open(thalweg::Config::new(dir.path())).expect("the log opens");

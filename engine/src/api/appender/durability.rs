@@ -54,6 +54,20 @@ impl Durability {
         self.stored_before(Offset(offset.0.saturating_add(1))).await
     }
 
+    /// As [`Appender::flush`](super::Appender::flush), in any async runtime, for the records that were
+    /// appended before this call. Unlike [`reached`](Self::reached), it ends the wait of `group.linger_us`.
+    ///
+    /// # Errors
+    /// As [`wait`](Self::wait).
+    pub fn flush(&self) -> impl Future<Output = Result<Offset, AppendError>> + Send + use<> {
+        let (this, end) = (self.clone(), self.status.end());
+        async move {
+            this.link.mailbox.check_process()?;
+            let _flushing = this.link.mailbox.begin_flush();
+            this.stored_before(end).await
+        }
+    }
+
     pub(super) fn wait_before(&self, end: Offset) -> Result<Offset, AppendError> {
         self.link.mailbox.check_process()?;
         let is_decided = || self.status.has_stored(end).is_some();

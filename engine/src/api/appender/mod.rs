@@ -153,11 +153,14 @@ impl Appender {
         self.registration.durability.clone()
     }
 
-    /// Waits until all appended records are durable, and returns the offset after them.
+    /// Waits until all appended records are durable, and returns the offset after them. It ends the wait of
+    /// `group.linger_us`.
     ///
     /// # Errors
     /// As [`Durability::wait`].
     pub fn flush(&self) -> Result<Offset, AppendError> {
+        self.mailbox.check_process()?;
+        let _flushing = self.mailbox.begin_flush();
         self.registration.durability.wait_before(self.end)
     }
 
@@ -216,7 +219,7 @@ impl Appender {
         if record.key.is_none() && self.status.needs_keys() {
             return Err(AppendError::KeyRequired(partition));
         }
-        match (self.buffer.claim(size.entry_len()), when_full) {
+        match (claim_or_commit(&mut self.buffer, size.entry_len(), &self.mailbox), when_full) {
             (true, _) => Ok(()),
             (false, WhenFull::Fail) => Err(AppendError::BufferFull(partition)),
             (false, WhenFull::Wait) => self.wait_for_room(size.entry_len()),
@@ -226,7 +229,7 @@ impl Appender {
     #[cold]
     fn wait_for_room(&mut self, len: usize) -> Result<(), AppendError> {
         let (status, buffer) = (&self.status, &mut self.buffer);
-        let has_room = || (status.is_stopped() || buffer.claim(len)).then_some(());
+        let has_room = || (status.is_stopped() || claim_or_commit(buffer, len, &self.mailbox)).then_some(());
         block_with(&self.parker, status.wait_for(self.mailbox.driver.get().copied(), has_room))?;
         self.check_running()
     }
@@ -256,6 +259,17 @@ impl Appender {
         self.status.set_end(offset);
         Err(self.status.receive_error())
     }
+}
+
+/// Claims `len` bytes of the buffer. If it is full, a linger would gather nothing more, and so it ends.
+#[inline]
+fn claim_or_commit(buffer: &mut Producer, len: usize, mailbox: &Mailbox) -> bool {
+    let is_claimed = buffer.claim(len);
+    if !is_claimed {
+        std::hint::cold_path();
+        mailbox.end_linger();
+    }
+    is_claimed
 }
 
 impl std::fmt::Debug for Appender {

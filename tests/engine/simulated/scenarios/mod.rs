@@ -14,6 +14,7 @@ mod eviction;
 mod kept;
 mod leaks;
 mod lifetimes;
+mod lingering;
 mod links;
 mod misplaced;
 mod misreads;
