@@ -342,14 +342,11 @@ impl Recovering {
         self.find_unwritten(&mut state.wal);
         let marked = self.scan.groups.last().is_none_or(|group| group.header.is_marker());
         let fresh = self.decision == Decision::Cut { fresh_file: true };
-        if fresh && let Some(active) = state.wal.active.take() {
-            state.wal.full.push_back(active);
+        if fresh && !(cut.is_none() && self.clear_tail(&state.wal).await.map_err(io)?) {
+            state.wal.full.extend(state.wal.active.take());
         }
-        state.wal.growth.start = state.wal.active.as_ref().map_or(0, |active| active.position);
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
-        if core.state().wal.active.is_none() {
-            start_file(&core).await?;
-        }
+        start_file(&core).await?;
         let truncation = match cut {
             Some(_) => Truncation::AtomicAppend,
             None if fresh || report.dropped.is_some() => Truncation::TornWrite,
@@ -457,8 +454,13 @@ pub(crate) fn new_core(
     }
 }
 
-/// Gives the shard an active WAL file, making one if no spare is left.
+/// Continues in the active WAL file, or starts one. Makes a file if no spare is left.
 async fn start_file(core: &Rc<Core>) -> Result<(), RecoverError> {
+    let position = core.state().wal.active.as_ref().map(|active| active.position);
+    if let Some(position) = position {
+        core.state_mut().wal.growth.start = position;
+        return Ok(());
+    }
     if core.state().wal.spares.is_empty() {
         let prepared = prepare_spare(core).await;
         if let Err(error) = prepared {

@@ -55,6 +55,21 @@ impl Recovering {
         Ok(())
     }
 
+    /// Erases the groups that follow a torn one, if the disk may lack the space for a fresh file. Returns
+    /// whether it did, so that trims and deletions can go on in the same file. None of those groups proves an
+    /// erased one durable, so a crash meanwhile leads to the same cut.
+    pub(super) async fn clear_tail(&self, wal: &WalRing) -> io::Result<bool> {
+        let free_bytes = self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
+        let is_last = wal.spares.is_empty() && free_bytes < 2 * wal.next_file_bytes();
+        let file = wal.short_file().filter(|file| is_last && file.number == self.scan.tail.file);
+        let Some(file) = file else { return Ok(false) };
+        match zero_fill(&Scheduler::offline(self.reactor.clone()), file.id, file.position, file.len).await {
+            Err(error) if is_full(&error) => return Ok(false),
+            filled => filled?,
+        }
+        self.reactor.run(Op::Sync { file: file.id }).await.map(|()| true)
+    }
+
     /// Records which WAL blocks are allocated but unwritten, so that they can be zero-filled or avoided.
     pub(super) fn find_unwritten(&self, wal: &mut WalRing) {
         let written =
