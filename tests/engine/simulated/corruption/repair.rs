@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thalweg::internal::inspect::{Lost, RepairReport, VerifyReport};
 use thalweg::internal::segment::decode_footer;
+use thalweg::internal::with_full_wal;
 use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
@@ -440,17 +441,20 @@ fn a_second_repair_counts_only_new_losses() {
 
 #[test]
 fn the_offsets_of_a_corrupt_batch_in_an_extended_file_are_not_reused() {
-    let mut config = with_high_limit();
+    let mut config = with_full_wal(with_high_limit());
     config.segment.check_interval_ms = 60_000;
     let disk = SimDisk::with_options(7, SimOptions::kind());
     let (mut model, mut next_id) = (Model::new(), 1);
     let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
     life.create("a", PartitionConfig::default());
     assert!(life.pump());
+    // A new spare file would have the extended one sealed at once.
+    disk.plan(FaultRule::new(OpKind::Open, Effect::Error(5)).on(".tmp").always());
     // More records than a file of the usual length could hold.
     life.append("a", 50_000, 8);
     // An idle shard records that its last group is durable.
     assert!(life.pump() && life.settle(100_000));
+    disk.clear_faults();
     disk.kill();
     drop(life);
     let image = Image { disk, model, config };
