@@ -55,8 +55,9 @@ fn require_room(core: &Core, files: usize) -> Result<(), PrepareError> {
 /// # Errors
 /// [`PrepareError::NoSpace`].
 pub(crate) fn require_ring_space(core: &Core) -> Result<(), PrepareError> {
+    let missing = missing_files(core) + usize::from(core.state().wal.short_file().is_some());
     // The other shards probably lack as many.
-    let (missing, others) = (missing_files(core), usize::from(core.shards) - 1);
+    let others = usize::from(core.shards) - 1;
     require_room(core, missing + missing.saturating_sub(1) * others)
 }
 

@@ -34,12 +34,14 @@ pub(super) fn start_preparing(core: &Rc<Core>, reply: Arc<PrepareReply>) {
         return reply.respond(Ok(()));
     }
     let is_first = core.state().preparation.replies.is_empty();
+    // First, because the space that a full-size WAL keeps free is larger.
+    let sizing = std::mem::replace(&mut core.state_mut().wal.sizing, Sizing::Full);
     if is_first && let Err(error) = require_memory(core).and_then(|()| require_ring_space(core)) {
+        core.state_mut().wal.sizing = sizing;
         return reply.respond(Err(error));
     }
     core.state_mut().preparation.replies.push(reply);
     if is_first {
-        core.state_mut().wal.sizing = Sizing::Full;
         core.maintain.notify(usize::MAX);
         let task_core = core.clone();
         core.reactor.spawn(async move {
