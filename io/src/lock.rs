@@ -24,8 +24,10 @@ use crate::real_files::{self, FILE_MODE};
 /// Name of the lock file in a data directory.
 pub const LOCK_FILE: &str = "LOCK";
 
-/// The delay between two attempts to lock.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The delay between two attempts to lock is an eighth of the wait so far, within these bounds. A killed
+/// process's ring keeps the lock for only a few milliseconds.
+const RETRY_DELAY_MIN: Duration = Duration::from_micros(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// While other processes take turns with the lock, a wait lasts at most this many timeouts.
 const TIMEOUTS_MAX: u32 = 12;
@@ -230,7 +232,7 @@ impl DirLock {
                 let holder = self.file.as_deref().filter(is_writer).and_then(read_holder);
                 return Err(LockError::Held { root: root.to_owned(), holder, waited });
             }
-            std::thread::sleep(RETRY_PAUSE.min(left));
+            std::thread::sleep((waited / 8).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX).min(left));
         }
         Ok(())
     }
@@ -287,10 +289,11 @@ fn read_holder(file: &OwnedFd) -> Option<Holder> {
 
 /// The text is only for error messages, so it needs no sync: the kernel holds the actual lock.
 fn write_holder(file: BorrowedFd<'_>, holder: &Holder) -> io::Result<()> {
-    rustix::fs::ftruncate(file, 0)?;
     let text = holder.encode();
-    retry_on_intr(|| rustix::io::pwrite(file, text.as_bytes(), 0))?;
-    Ok(())
+    // Overwrite in place: emptying the file first would free its block, which may wait for the device.
+    let written = retry_on_intr(|| rustix::io::pwrite(file, text.as_bytes(), 0));
+    rustix::fs::ftruncate(file, written.unwrap_or(0) as u64)?;
+    Ok(written.map(drop)?)
 }
 
 #[cfg(test)]
@@ -392,6 +395,16 @@ mod tests {
         let error = DirLock::acquire(&dir.path().join("none"), Duration::ZERO).unwrap_err();
         let LockError::Io { source, .. } = error else { panic!("{error}") };
         assert_eq!(source.kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_new_holder_leaves_nothing_of_a_longer_description() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOCK_FILE);
+        std::fs::write(&path, "pid=1\n".repeat(1000)).unwrap();
+        let _lock = DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert_eq!(Holder::decode(&text).unwrap().encode(), text);
     }
 
     #[test]
