@@ -20,6 +20,10 @@ use crate::wal::growth::first_bytes;
 const PREWRITE_US: u64 = 150_000;
 /// The read that measures the device is at most this long.
 const MEASURED_BYTES: u64 = 8 << 20;
+/// From this speed on, the default settings allow the WAL all the files that a steady load uses, bytes/s.
+const AMPLE_SPEED: u64 = 256 << 20;
+/// The most measurements of a file that one request reads whole.
+const TRIALS_MAX: usize = 3;
 const STEP_BYTES: u64 = REQUEST_BYTES_MAX as u64;
 
 /// The number of WAL files in a new shard, and the length of each.
@@ -96,7 +100,21 @@ async fn prewrite(scheduler: &Scheduler, file: FileId, range: Range<u64>, until:
 }
 
 /// Bytes per second at which recovery would read and check a WAL file.
+///
+/// One stall can spoil a short read, and the result is stored permanently. So a result that would limit the
+/// WAL is measured again.
 async fn measure_replay(reactor: &Reactor, file: FileId, len: u64) -> io::Result<u64> {
+    let mut speed = 0;
+    for _ in 0..if len <= STEP_BYTES { TRIALS_MAX } else { 1 } {
+        speed = speed.max(read_speed(reactor, file, len).await?);
+        if speed >= AMPLE_SPEED {
+            break;
+        }
+    }
+    Ok(speed)
+}
+
+async fn read_speed(reactor: &Reactor, file: FileId, len: u64) -> io::Result<u64> {
     let mut buf = AlignedBuf::zeroed(STEP_BYTES.min(len) as usize);
     let (start, mut at, mut crc) = (reactor.now(), 0, 0);
     while at < len {
