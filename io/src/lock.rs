@@ -25,7 +25,7 @@ use crate::real_files::{self, FILE_MODE};
 pub const LOCK_FILE: &str = "LOCK";
 
 /// The delay between two attempts to lock is an eighth of the wait so far, within these bounds. A killed
-/// process's ring keeps the lock for only a few milliseconds.
+/// process's ring keeps the lock for some tens of milliseconds.
 const RETRY_DELAY_MIN: Duration = Duration::from_micros(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(50);
 
