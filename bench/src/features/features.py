@@ -312,13 +312,14 @@ def run_small(first: int, end: int, is_killed: bool = False) -> dict[str, int]:
 
 def small() -> float:
     metric, end = TASK["metric"], RECORDS
-    if metric != "Recover":
+    if metric not in ("Restart", "Recover"):
         found = run_small(0, end)
     elif child := os.fork():
         check(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), -signal.SIGKILL)
+        sleep(0.2 if metric == "Recover" else 0)
     else:
         run_small(0, end, is_killed=True)
-    if metric in ("Reopen", "Recover"):
+    if metric in ("Reopen", "Restart", "Recover"):
         found, metric, end = run_small(end, end + 1), "Create", end + 1
     read_all(Store(INPUT), 0, end)
     return found[metric]

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::process::{Child, Stdio};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -34,7 +35,9 @@ pub(super) enum Metric {
     Disk,
     /// Until one more record is durable.
     Reopen,
-    /// The same after the writer of the first record was killed.
+    /// The same right after the writer of the first record was killed.
+    Restart,
+    /// As `Restart`, after a pause in which the kernel releases the dead writer's ring and lock.
     Recover,
     /// Printing the last ten records.
     Tail,
@@ -119,10 +122,11 @@ pub(super) fn measure(api: Api, case: &Case<'_>, metric: Metric, is_command: boo
     let case = &Case::new(case.bench, case.layout, case.records + 1, case.value_bytes);
     match metric {
         Metric::Reopen | Metric::Tail => run_calls(api, case, records.clone(), metric).map(drop)?,
-        Metric::Recover => kill_writer(api, case)?,
+        Metric::Restart => kill_writer(api, case)?,
+        Metric::Recover => kill_writer(api, case).map(|()| sleep(Duration::from_millis(200)))?,
         _ => {}
     }
-    if let Metric::Reopen | Metric::Recover = metric {
+    if let Metric::Reopen | Metric::Restart | Metric::Recover = metric {
         records = records.end..records.end + 1;
     }
     let figure = match metric {
@@ -152,7 +156,7 @@ impl Paced {
     ) -> Result<f64> {
         let (before, mut last) = (Traffic::total(), Instant::now());
         append_and_flush(&mut (0..case.records).map(|nth| {
-            std::thread::sleep(Duration::from_millis(1));
+            sleep(Duration::from_millis(1));
             last = Instant::now();
             case.value(nth)
         }))?;

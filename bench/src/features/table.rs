@@ -341,6 +341,7 @@ fn small_logs() -> Vec<Row> {
         row("small.reopen.one", 1, Metric::Reopen),
         row("small.reopen.some", 1000, Metric::Reopen),
         row("small.reopen.many", 10_000, Metric::Reopen),
+        row("small.restart", 1, Metric::Restart),
         row("small.recover", 1, Metric::Recover),
         row("small.tail", 1000, Metric::Tail),
         row("small.p99", 1000, Metric::P99),

@@ -40,7 +40,7 @@ fn features_measures_the_chosen_rows_and_names_what_it_skips() {
 
 #[test]
 fn features_measures_a_small_log_in_each_interface() {
-    let loads = "small.disk.one,small.reopen.some,small.recover,small.tail,small.linger.flush";
+    let loads = "small.disk.one,small.reopen.some,small.restart,small.tail,small.linger.flush";
     let line = format!("bench features --quick --loads {loads} --interfaces rust,c,cli --json");
     let report = Home::new().run(&line).json().remove(0);
     let costs = report["costs"].as_array().unwrap();
