@@ -70,7 +70,9 @@ fn sweep(base: &SimDisk, promised: &Model, runs: &[Run]) {
         let whole = base.snapshot();
         run_each(runs, &whole, &mut promised.clone(), &mut Resizes::default()).expect("the power stays on");
         let ops = whole.op_count() - base.op_count();
-        for cut in sample(ops, index) {
+        // A step in the wrong order shows at a single cut, and only if that keeps the unsynced change.
+        let is_sampled = options().keep < 1.0;
+        for cut in if is_sampled { Vec::from_iter(sample(ops, index)) } else { Vec::from_iter(0..ops) } {
             let (disk, mut model) = (base.snapshot(), promised.clone());
             disk.crash_after(cut);
             run_each(runs, &disk, &mut model, &mut Resizes::default());

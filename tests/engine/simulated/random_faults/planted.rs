@@ -64,6 +64,7 @@ const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::PreviousFromStaleFile, regressions::a_wal_file_from_before_a_cut_does_not_continue_the_log),
     (Planted::GrowthNotInManifest, corruption::resizing::a_truncated_or_missing_short_file_is_refused),
     (Planted::ShrunkBeforeManifest, power_cuts::resizing::a_cut_while_the_wal_grows_or_shrinks_loses_nothing),
+    (Planted::ZerosOverCommits, resizing::late_zeros_of_a_growth_overwrite_no_commit),
     (Planted::ShrinkKeepsNoSpace, resizing::a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills),
 ];
 /// The search for each of these bugs tries this seed first. If a change of the engine has outdated the seed,
@@ -158,7 +159,6 @@ impl Bug {
                 &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost]
             }
             GrowthNotSynced => &[Kind::LongWal, Kind::Cuts, Kind::Lost],
-            ZerosOverCommits => &[Kind::LongWal, Kind::Bursts],
             TrimNotDurable => &[Kind::Trims, Kind::Cuts, Kind::Lost],
             ViewsUnbounded => &[Kind::Readers, Kind::SmallCache],
             WalFileOverfilled => &[Kind::Bursts, Kind::SmallWal],

@@ -102,29 +102,66 @@ fn a_growth_step_that_finds_the_disk_full_does_not_stop_the_shard() {
     });
 }
 
-/// A failed sync loses what it covered: the new length, and the commit that was in flight beside the growth.
+/// Appends until one of the `faults` stops the shard, and cuts the power.
+async fn survives(strategy: CommitSetting, seed: u64, faults: Vec<FaultRule>) {
+    let what = format!("{strategy:?}, {faults:?}");
+    let (mut host, _) = open_new(seed, 2 * MIB).await;
+    host.config().commit.strategy = strategy;
+    host.reopen().await;
+    host.disk.set_options(SimOptions::strict());
+    faults.into_iter().for_each(|fault| host.disk.plan(fault.on(".log")));
+    let (p, mut end) = (host.partition("p"), 0);
+    while end < 100 && host.try_append(&p, value(end)).await.is_ok() {
+        end += 1;
+    }
+    // A task that is still running may yet edit the manifest.
+    for _ in 0..100 {
+        host.shard().turn();
+        host.disk.advance_us(200);
+    }
+    host.disk.clear_faults();
+    host.crash().await;
+    host.try_open().await.unwrap_or_else(|error| panic!("{what}: {error}"));
+    let found = host.describe(&host.partition("p")).await.log_end.0;
+    assert!(found >= end, "{what}: {found} of {end} records");
+    check(&mut host, 0, found).await;
+}
+
+/// A failed sync loses all that it covered. So that of a growth may lose a commit, and that of a commit may
+/// lose the new length, although the other sync then succeeds.
 #[test]
 fn a_failed_sync_beside_a_growth_loses_nothing_acknowledged() {
+    let sync = |effect, skipped| FaultRule::new(OpKind::Sync, effect).skip(skipped);
     block_on(async {
-        let cases = [(CommitSetting::Dsync, 0..4), (CommitSetting::WriteThenSync, 0..24)];
-        for (strategy, skipped) in cases.into_iter().flat_map(|(it, all)| all.map(move |nth| (it, nth))) {
-            let (mut host, _) = open_new(skipped, 2 * MIB).await;
-            host.config().commit.strategy = strategy;
-            host.reopen().await;
-            host.disk.set_options(SimOptions::strict());
-            host.disk.plan(FaultRule::new(OpKind::Sync, Effect::Error(EIO)).on(".log").skip(skipped));
-            let (p, mut end) = (host.partition("p"), 0);
-            while end < 150 && host.try_append(&p, value(end)).await.is_ok() {
-                end += 1;
+        for nth in 0..3 {
+            survives(CommitSetting::Dsync, nth, vec![sync(Effect::Error(EIO), nth)]).await;
+        }
+        for nth in 0..24 {
+            let slow_writes = FaultRule::new(OpKind::Write, Effect::Delay(1_000_000)).always();
+            let failure = sync(Effect::Error(EIO), nth);
+            survives(CommitSetting::WriteThenSync, nth, vec![failure.clone()]).await;
+            // The sync after the late one fails.
+            let overtaken = vec![slow_writes, sync(Effect::Delay(5_000_000), nth), failure];
+            survives(CommitSetting::WriteThenSync, nth, overtaken).await;
+        }
+    });
+}
+
+/// Whichever write is late, no commit may go where zeros are still in flight.
+#[test]
+pub(crate) fn late_zeros_of_a_growth_overwrite_no_commit() {
+    block_on(async {
+        for skipped in 0..20 {
+            let (mut host, p) = open_new(skipped, 2 * MIB).await;
+            host.disk
+                .plan(FaultRule::new(OpKind::Write, Effect::Delay(300_000_000)).on(".log").skip(skipped));
+            for offset in 0..60 {
+                host.append(&p, value(offset)).await;
+                host.pause(2).await;
             }
-            if host.log().ended().is_none() {
-                host.pause(1000).await;
-            }
-            host.disk.clear_faults();
+            host.pause(400).await;
             host.end_and_open(false).await;
-            let found = host.describe(&host.partition("p")).await.log_end.0;
-            assert!(found >= end, "{strategy:?}, sync {skipped}: {found} of {end} records");
-            check(&mut host, 0, found).await;
+            check(&mut host, 0, 60).await;
         }
     });
 }
