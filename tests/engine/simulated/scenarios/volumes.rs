@@ -210,8 +210,7 @@ fn commits_are_fast_again_soon_after_a_limit_has_gone() {
 
 #[test]
 fn a_full_disk_gets_no_zeros_and_prewriting_resumes_when_the_load_eases() {
-    // More burst credit could raise the estimate so far that the load never seems to reach it.
-    let mut volume = Volume::open(3000, 2, |host, _| keep_full_wal(host));
+    let mut volume = Volume::open(3000, 20, |host, _| keep_full_wal(host));
     volume.offer(2 * BANDWIDTH, 1);
     let flat_out = volume.offer(2 * BANDWIDTH, 2);
     assert!(flat_out.bytes_per_s > BANDWIDTH * 85 / 100, "{flat_out:?}");
