@@ -157,7 +157,13 @@ async fn sync_active(core: &Core, file: FileId) -> io::Result<()> {
         Ok(()) => core.state_mut().wal.growth.is_syncing = false,
         Err(error) => core.halt(&format!("syncing the extended WAL file failed: {error}")),
     }
-    synced
+    synced?;
+    // The failed sync of a commit may have lost the new length, so wait for the commits in flight.
+    let end = core.state().wal.next_group;
+    while core.state().wal.durable.next() < end && core.state().halted.is_none() {
+        core.reactor.sleep_us(100).await;
+    }
+    core.state().halted.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.to_string())))
 }
 
 /// Whether the commits gain by zeros at `at`. Large ones would only wait for them.
