@@ -11,6 +11,7 @@ use crate::maintain::prepare::zero_fill;
 use crate::manifest::is_full;
 use crate::recovery::recover::Recovering;
 use crate::scheduler::Scheduler;
+use crate::wal::growth::{Sizing, first_bytes};
 use crate::wal::life::Life;
 use crate::wal::ring::WalRing;
 
@@ -60,8 +61,10 @@ impl Recovering {
     /// erased one durable, so a crash meanwhile leads to the same cut.
     pub(super) async fn clear_tail(&self, wal: &WalRing) -> io::Result<bool> {
         let free_bytes = self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
-        let is_last = wal.spares.is_empty() && free_bytes < 2 * wal.next_file_bytes();
-        let file = wal.short_file().filter(|file| is_last && file.number == self.scan.tail.file);
+        let is_last = wal.spares.is_empty() && free_bytes < 2 * first_bytes(wal.file_bytes);
+        // A WAL that keeps its full size has had a spare, unless its own appends filled the disk.
+        let is_last = is_last && (wal.sizing != Sizing::Full || wal.short_file().is_some());
+        let file = wal.active.as_ref().filter(|file| is_last && file.number == self.scan.tail.file);
         let Some(file) = file else { return Ok(false) };
         match zero_fill(&Scheduler::offline(self.reactor.clone()), file.id, file.position, file.len).await {
             Err(error) if is_full(&error) => return Ok(false),
