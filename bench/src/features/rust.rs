@@ -24,7 +24,6 @@ pub(super) const RUST: Api = Api {
         Ok(Box::new(Rust { partitions: vec![view.partition(&partition_name(0))?], log: Opened::View(view) }))
     },
     restore: |from, to| Ok(thalweg::restore(from, to).map(drop)?),
-    is_sqlite: false,
 };
 
 #[allow(clippy::large_enum_variant, reason = "a run has one")]
@@ -40,7 +39,8 @@ struct Rust {
 
 fn open(case: &Case<'_>, dir: &Path) -> Result<Box<dyn Store>> {
     let (engine, count) = (Engine::open(case.config(dir))?, case.layout.partitions as usize);
-    let partitions = partitions::open_or_create(&engine, count, PartitionConfig::default())?;
+    let existing = (0..count).map(|nth| engine.partition(&partition_name(nth)).ok()).collect::<Option<_>>();
+    let partitions = existing.map_or_else(|| partitions::create(&engine, count, Default::default()), Ok)?;
     Ok(Box::new(Rust { partitions, log: Opened::Engine(engine) }))
 }
 

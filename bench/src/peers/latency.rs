@@ -23,7 +23,6 @@ use crate::append::KEPT_BYTES;
 use crate::bench::Bench;
 use crate::floor::{Floor, FloorKind};
 use crate::load::Loaded;
-use crate::partitions;
 
 const DIR: &str = "arrivals";
 const PARTITIONS: usize = 100;
@@ -44,10 +43,6 @@ pub(super) enum Scenario {
     Mixed,
     /// Each trial is the start of a new, prepared log. The peers take no part.
     Prepared,
-    /// The same without preparing, unless the settings ask for it.
-    New,
-    /// As `New`, but the log has had a short load, and was closed.
-    Reopened,
 }
 
 impl Scenario {
@@ -57,9 +52,7 @@ impl Scenario {
             Scenario::Growing => ("growing", "all kept"),
             Scenario::Retaining => ("retaining", "old ones discarded"),
             Scenario::Mixed => ("mixed", "one small partition kept"),
-            Scenario::Prepared => ("prepared", "a new, prepared log"),
-            Scenario::New => ("new", "a new log"),
-            Scenario::Reopened => ("reopened", "a reopened log"),
+            Scenario::Prepared => ("prepared", "a new log"),
         }
     }
 
@@ -159,13 +152,8 @@ fn own<'a>(
     load: &Load,
 ) -> Result<Box<dyn Subject + 'a>> {
     let dir = format!("{DIR}/thalweg");
-    if let Scenario::Prepared | Scenario::New | Scenario::Reopened = scenario {
+    if scenario == Scenario::Prepared {
         return Ok(subject(about, move |load| {
-            if scenario == Scenario::Reopened {
-                let log = OwnLog::open(bench, &dir, backend, scenario)?;
-                log.run(&Load::new(load.shape, load.time / 5))?;
-                log.engine.close()?;
-            }
             let loaded = OwnLog::open(bench, &dir, backend, scenario)?.run(load)?;
             bench.clear(&dir).map(|()| loaded)
         }));
@@ -185,7 +173,7 @@ struct OwnLog {
     partitions: Vec<Partition>,
     /// Only in [`Scenario::Mixed`].
     kept: Option<Partition>,
-    engine: Engine,
+    _engine: Engine,
 }
 
 impl OwnLog {
@@ -194,11 +182,9 @@ impl OwnLog {
         let mut config = PartitionConfig::default();
         let kept = (scenario == Scenario::Mixed).then(|| engine.create("kept", config)).transpose()?;
         config.retention.bytes_max = scenario.discards().then_some(KEPT_BYTES / PARTITIONS as u64);
-        let partitions = partitions::open_or_create(&engine, PARTITIONS, config)?;
-        if !matches!(scenario, Scenario::New | Scenario::Reopened) {
-            engine.prepare().wait()?;
-        }
-        Ok(OwnLog { partitions, kept, engine })
+        let partitions = crate::partitions::create(&engine, PARTITIONS, config)?;
+        engine.prepare().wait()?;
+        Ok(OwnLog { partitions, kept, _engine: engine })
     }
 
     fn run(&self, load: &Load) -> Result<Loaded> {

@@ -13,7 +13,6 @@ mod polling;
 mod prefixes;
 mod presets;
 mod reading;
-mod resizing;
 mod resuming;
 mod retaining;
 mod viewing;

@@ -11,7 +11,6 @@ mod lookups;
 mod preparing;
 mod processes;
 mod programs;
-mod resizing;
 mod restarts;
 mod shared;
 mod views;

@@ -4,4 +4,3 @@
 pub(crate) mod damage;
 mod flips;
 mod repair;
-pub(crate) mod resizing;
