@@ -112,6 +112,16 @@ pub(crate) fn create(engine: &Engine, count: usize, config: PartitionConfig) -> 
     Ok(partitions)
 }
 
+/// The same, unless the log has these partitions.
+pub(crate) fn open_or_create(
+    engine: &Engine,
+    count: usize,
+    config: PartitionConfig,
+) -> Result<Vec<Partition>> {
+    let existing = (0..count).map(|nth| engine.partition(&partition_name(nth)).ok()).collect::<Option<_>>();
+    existing.map_or_else(|| create(engine, count, config), Ok)
+}
+
 fn report(bench: &Bench<'_>, rounds: &[Rounds]) {
     let mut report = bench.report.borrow_mut();
     let (one, many) = (&rounds[0], &rounds[1..]);

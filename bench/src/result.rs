@@ -120,6 +120,8 @@ pub enum Unit {
     RecordsPerS,
     /// Bytes a second.
     BytesPerS,
+    /// Bytes.
+    Bytes,
     /// A number of things.
     Count,
     /// Part of one core, percent.
@@ -225,7 +227,7 @@ impl Cost {
 pub struct Series {
     /// Such as `python` or `SQLite`.
     pub name: String,
-    /// On the small input.
+    /// On the small input. Empty if the row has only one.
     #[serde(deserialize_with = "numbers")]
     pub small: Vec<f64>,
     /// On the large input.

@@ -1,7 +1,7 @@
 //! What the engine is told about topics: how to read their batches, and when their records may go.
 
 use thalweg::internal::auto::Auto;
-use thalweg::internal::{ClockGuard, OpaqueFormat, with_clock};
+use thalweg::internal::{ClockGuard, OpaqueFormat, with_clock, with_full_wal};
 
 use crate::batch::{KafkaRecords, TOPICS_PREFIX};
 use crate::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
@@ -19,7 +19,7 @@ impl KafkaRecords {
 }
 
 pub(crate) fn engine_config(config: &BrokerConfig, clock: Option<ClockGuard>) -> thalweg::Config {
-    let mut engine = with_clock(config.engine.clone(), clock);
+    let mut engine = with_full_wal(with_clock(config.engine.clone(), clock));
     engine.limits.batch_bytes_max = engine.limits.batch_bytes_max.explicit().unwrap_or(BATCH_BYTES_DEFAULT);
     engine.opaque = Some(KafkaRecords::of_broker());
     engine

@@ -6,7 +6,7 @@ use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
 
 // The tutorial's test includes this file as a module, and calls `main`.
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let engine = Engine::open(Config::small("shop"))?; // recovers after a crash
+    let engine = Engine::open(Config::new("shop"))?; // recovers after a crash
     let orders = engine.open_or_create("orders", PartitionConfig::default())?;
 
     let stored = orders.read(ReadFrom::Earliest).to_end().records().collect::<Result<Vec<_>, _>>()?;

@@ -112,6 +112,9 @@ pub struct Config {
     /// it can return to the previous release until its cluster's feature level is raised.
     #[serde(skip)]
     pub(crate) format_version: u8,
+    /// Whether the WAL always has its full size, as in a broker.
+    #[serde(skip)]
+    pub(crate) full_wal: bool,
     /// A broker's guard of the clock. Without it, each shard has its own.
     #[serde(skip)]
     pub(crate) clock: Option<ClockGuard>,
@@ -140,6 +143,7 @@ impl Default for Config {
             prepare_log: false,
             opaque: None,
             format_version: crate::wire::NEWEST_VERSION,
+            full_wal: false,
             clock: None,
             small: false,
         }
@@ -199,9 +203,9 @@ impl Default for ThreadConfig {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct WalConfig {
-    /// The length of one WAL file, fixed when the directory is created. `auto` is the length that the
+    /// The full length of one WAL file, fixed when the directory is created. `auto` is the length that the
     /// directory has. For a new one it is 32 MiB, or less under a memory limit. Any other value must match
-    /// the directory.
+    /// the directory. Outside a broker, a small log has a shorter file, which grows with the load.
     #[serde(with = "auto")]
     pub file_bytes: u64,
     /// The longest time that WAL replay may take when the engine opens, ms. Together with the replay speed

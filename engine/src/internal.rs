@@ -22,7 +22,7 @@ pub use crate::api::tiering::OwnedTier;
 pub use crate::backup::restore_with_progress;
 pub use crate::clock::{ClockDoubt, ClockGuard, SecondOpinion};
 pub use crate::config::stated::{Statement, last_statement, stating, unapplied, with_own_statement};
-pub use crate::config::stored::{clock_of, with_clock, with_format_version};
+pub use crate::config::stored::{clock_of, with_clock, with_format_version, with_full_wal};
 pub use crate::files::store_record::{STORE_NAME, StoreRecord, StoreRole, store_url};
 pub use crate::ids::{WalPosition, WalSequence};
 pub use crate::mailbox::burst::{burst, burst_blocking};

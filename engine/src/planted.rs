@@ -108,11 +108,21 @@ bugs! {
     ClosedWhileWriting,
     /// Closing stops maintenance while queued appends still need a WAL file.
     MaintenanceStoppedEarly,
+    /// Closing truncates WAL files before the manifest says so.
+    ShrunkBeforeManifest,
+    /// Closing leaves no space in the WAL for trims and deletions.
+    ShrinkKeepsNoSpace,
 
     // Background work.
 
     /// The name of a new WAL file is not made durable.
     NoDirectorySyncOfWal,
+    /// The manifest gets the new length of a WAL file before that length is durable.
+    GrowthNotSynced,
+    /// The new length of a WAL file does not get into the manifest.
+    GrowthNotInManifest,
+    /// Commits may use the new part of a WAL file while zeros are still written to it.
+    ZerosOverCommits,
     /// The name of a new segment is not made durable.
     NoDirectorySyncOfSegment,
     /// The name of a new manifest is not made durable.

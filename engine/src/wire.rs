@@ -9,6 +9,8 @@ pub const REPLICA_VERSION: u8 = 2;
 pub(crate) const HISTORY_VERSION: u8 = 3;
 /// The first version that stores the prefixes of tiered partitions.
 pub(crate) const PREFIX_VERSION: u8 = 4;
+/// The first version whose WAL files may be shorter than `wal.file_bytes`.
+pub(crate) const SHORT_WAL_VERSION: u8 = 4;
 /// The format version of this release. `docs/internals/format.md` lists what it adds.
 pub const NEWEST_VERSION: u8 = 4;
 

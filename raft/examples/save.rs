@@ -5,7 +5,7 @@
 use thalweg_raft::{Entry, HardState, RaftStore};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let engine = thalweg::Engine::open(thalweg::Config::small("./data"))?;
+    let engine = thalweg::Engine::open(thalweg::Config::new("./data"))?;
     let log = RaftStore::open(engine.log())?.group(7)?;
 
     // A hard state is a term, a vote and a commit index. An entry is a term, an index and data.

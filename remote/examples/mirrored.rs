@@ -134,8 +134,8 @@ fn append(
     second: &Path,
     record: &'static str,
 ) -> Result<usize, Box<dyn Error>> {
-    let (mirror, mut config) = (Engine::open(Config::small(second))?, ObjectLogConfig::default());
-    (config.data_dir, config.engine) = (Some(first.to_owned()), Config::small(first));
+    let (mirror, mut config) = (Engine::open(Config::new(second))?, ObjectLogConfig::default());
+    (config.data_dir, config.engine) = (Some(first.to_owned()), Config::new(first));
     config.components = Some(Arc::new(Mirror(mirror.log().clone())));
     let log = ObjectLog::open(Arc::new(bucket.clone()), config)?;
     let orders = log.partition("orders", PartitionOptions::new(StorageMode::Local)).wait()?;

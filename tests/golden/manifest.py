@@ -29,6 +29,8 @@ def change(fields):
     if tag == 18:
         prefix = dict(zip(["start", "end", "newest_ms"], fields.numbers("QQq")))
         return show("change", change="tiered_prefix", partition=first, **prefix)
+    if tag == 19:
+        return show("change", change="wal_file_length", file=first, bytes=fields.number("Q"))
     names = ["wal_file_added", "wal_file_removed", "floor", "segment_added", "segment_removed",
              "partition_created", "partition_deleted", "trimmed", "configured", "next_partition", "next_file",
              "joint_resolved", "durable"]

@@ -23,6 +23,7 @@ THALWEG_MODEL_SEEDS      +2000   runs against the model
 THALWEG_FLUSH_SEEDS      +1000   runs against the contract of flush
 THALWEG_POINTS           100000  simulated power cuts
 THALWEG_CUT_EVERY        1       one case in so many is tried, in sweeps of power cuts and corruption
+THALWEG_SHORT_RUNS       10000   runs that open a log, append one record and close it
 THALWEG_PLANTED          all     planted bugs that are searched for
 THALWEG_FUZZ_SECONDS     10      seconds of fuzzing for each decoder
 THALWEG_KILLS            50      cycles of kill -9 on each backend

@@ -1,8 +1,10 @@
 //! The files of a log on a simulated disk, and the groups in them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
 
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::internal::wal::file_header::FileHeader;
 use thalweg::internal::wal::group::GroupHeader;
 use thalweg_io::BLOCK;
@@ -44,4 +46,40 @@ pub fn groups(bytes: &[u8]) -> Vec<Range<usize>> {
         at += (group.len as usize).next_multiple_of(BLOCK);
     }
     groups
+}
+
+/// Counts the changes in length of a disk's WAL files, so that a test can assert that it covers them.
+#[derive(Debug, Default)]
+pub struct Resizes {
+    /// How often a file was longer than at the previous observation.
+    pub grown: u64,
+    /// How often it was shorter.
+    pub shrunk: u64,
+    lengths: BTreeMap<PathBuf, u64>,
+    /// Promoting and recycling change a length too, so a file that has been a segment no longer counts.
+    segments: BTreeSet<PathBuf>,
+}
+
+impl Resizes {
+    /// Compares the files with those at the previous call.
+    pub fn observe(&mut self, disk: &SimDisk) {
+        let has_trailer = |bytes: Vec<u8>| {
+            bytes.last_chunk::<TRAILER_BYTES>().is_some_and(|trailer| Trailer::read(trailer).is_ok())
+        };
+        for (path, len) in disk.files() {
+            if path.extension().is_none_or(|it| it != "log") || self.segments.contains(&path) {
+                continue;
+            }
+            let before = self.lengths.insert(path.clone(), len);
+            if before == Some(len) {
+                continue;
+            }
+            if disk.contents(&path).is_some_and(has_trailer) {
+                self.segments.insert(path);
+            } else if let Some(before) = before {
+                self.grown += u64::from(len > before);
+                self.shrunk += u64::from(len < before);
+            }
+        }
+    }
 }

@@ -12,15 +12,19 @@ use crate::partitions::partition_name;
 
 pub(super) const C: Api = Api {
     input: |case| case.log(),
-    open: |case, dir| {
-        let settings = case.settings()?.into_iter().map(|(name, value)| format!("{name}={value} "));
-        let mut log = CLog::open(dir, &settings.collect::<String>())?;
-        (0..case.layout.partitions as usize).try_for_each(|nth| log.create(&partition_name(nth)))?;
-        Ok(Box::new(log))
-    },
+    open: |case, dir| Ok(Box::new(open(case, dir, "")?)),
     view: |_, dir| Ok(Box::new(CLog::view(dir, &partition_name(0))?)),
     restore: |from, to| Ok(CLog::restore(from, to)?),
+    is_sqlite: false,
 };
+
+/// `overrides` follow the run's settings.
+pub(super) fn open(case: &Case<'_>, dir: &Path, overrides: &str) -> Result<CLog> {
+    let settings = case.settings()?.into_iter().map(|(name, value)| format!("{name}={value} "));
+    let mut log = CLog::open(dir, &(settings.collect::<String>() + overrides))?;
+    (0..case.layout.partitions as usize).try_for_each(|nth| log.create(&partition_name(nth)))?;
+    Ok(log)
+}
 
 impl Store for CLog {
     fn partitions(&self) -> u64 {

@@ -22,8 +22,6 @@ pub(super) enum Outcome {
     PrintsJson,
     /// The log `{out}` has all records.
     Stores,
-    /// The log `{out}` has the one record that the command got as its input.
-    StoresOne,
     /// The file `{out}` is a copy of `{text}`.
     Copies,
     /// The input has lost the records before `{half}`.
@@ -93,10 +91,6 @@ pub(super) fn run(case: &Case<'_>, line: &str, outcome: Outcome) -> Result<f64> 
     let (at, printed) = (starts(kind, case).next().unwrap_or(0), case.scratch("printed"));
     let (mut command, all) = (command(case, line, at)?, 0..case.records);
     command.stdout(File::create(&printed)?);
-    if let Outcome::StoresOne = outcome {
-        fs::write(case.scratch("line"), case.lines(0..1))?;
-        command.stdin(File::open(case.scratch("line"))?);
-    }
     let (_, ns) = timed(|| output(&mut command))?;
     let compare = |path, records| match fs::read(path)? == case.lines(records) {
         true => Result::Ok(()),
@@ -106,7 +100,6 @@ pub(super) fn run(case: &Case<'_>, line: &str, outcome: Outcome) -> Result<f64> 
         Outcome::Prints(kind) => compare(printed, at..at + kind.count(case))?,
         Outcome::PrintsJson => check_json(case, &fs::read_to_string(printed)?)?,
         Outcome::Stores => check(RUST, case, &case.scratch("out"), all)?,
-        Outcome::StoresOne => check(RUST, case, &case.scratch("out"), 0..1)?,
         Outcome::Copies => compare(case.scratch("out"), all)?,
         Outcome::Trims => check(RUST, case, &case.log()?, case.records / 2..case.records)?,
         Outcome::Succeeds => {}

@@ -1,4 +1,4 @@
-"""Python's side of `thalweg bench features`. It runs one trial, and prints the ns of a call or a record.
+"""Python's side of `thalweg bench features`. It runs one trial, and prints its figure, in ns or bytes.
 
 The arguments are the task as JSON, the input's path, an empty folder and, unless the values are padded
 numbers, a file with a value on each line. Record n is in partition n % partitions.
@@ -9,12 +9,14 @@ import importlib
 import json
 import os
 import shutil
+import signal
 import sys
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta, timezone
+from functools import cache, partial
 from itertools import islice
 from pathlib import Path
-from time import perf_counter_ns
+from time import perf_counter_ns, sleep
 from typing import Any
 
 TASK, INPUT, SCRATCH = json.loads(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3])
@@ -64,7 +66,7 @@ class Log:
         module.restore(backup, path)
 
     def appends(self, kind: str) -> Callable[[int, list[bytes]], object]:
-        first, loop = self.first, asyncio.new_event_loop()
+        first, loop = self.first, cache(asyncio.new_event_loop)
 
         async def in_flight(values: list[bytes]) -> None:
             await asyncio.gather(*map(first.append_async, values))
@@ -79,7 +81,7 @@ class Log:
             "Batch": lambda _, values: first.append(*values),
             "Conditional": lambda at, values: first.append(*values, expected_offset=at),
             "Atomic": lambda _, values: self.log.append_atomic(dict(zip(self.all, values, strict=False))),
-            "InFlight": lambda _, values: loop.run_until_complete(in_flight(values)),
+            "InFlight": lambda _, values: loop().run_until_complete(in_flight(values)),
             "Appender": stream,
         }
         return calls[kind]
@@ -288,6 +290,51 @@ def backup() -> float:
 
 def restore() -> float:
     return backup_and_restore()[1] / RECORDS
+
+
+def written_bytes() -> int:
+    return int(Path("/proc/self/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
+
+
+def run_small(first: int, end: int, is_killed: bool = False) -> dict[str, int]:
+    """Opens the log, appends these records one at a time, and closes it. Returns the metrics."""
+    before, begin = written_bytes(), perf_counter_ns()
+    store = Store(INPUT)
+    call = store.appends("One")
+    call(first, [value(first)])
+    found = {"Create": perf_counter_ns() - begin, "Written": written_bytes() - before}
+    if is_killed:
+        os.kill(os.getpid(), signal.SIGKILL)
+    times = sorted(timed(partial(call, at, [value(at)]))[1] for at in range(first + 1, end)) or [0]
+    found |= {"P99": times[len(times) * 99 // 100], "Close": timed(store.close)[1]}
+    return found | {"Disk": sum(it.stat().st_blocks * 512 for it in SCRATCH.rglob("*") if it.is_file())}
+
+
+def small() -> float:
+    metric, end = TASK["metric"], RECORDS
+    if metric not in ("Restart", "Recover"):
+        found = run_small(0, end)
+    elif child := os.fork():
+        check(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), -signal.SIGKILL)
+        sleep(0.2 if metric == "Recover" else 0)
+    else:
+        run_small(0, end, is_killed=True)
+    if metric in ("Reopen", "Restart", "Recover"):
+        found, metric, end = run_small(end, end + 1), "Create", end + 1
+    read_all(Store(INPUT), 0, end)
+    return found[metric]
+
+
+def paced() -> float:
+    TASK["settings"]["group.linger_us"] = TASK["paced"]["linger_us"]
+    store, before = Log(INPUT), written_bytes()
+    with store.first.appender() as appender:
+        for number in range(RECORDS):
+            sleep(0.001)
+            appender.append(value(number))
+        ns, written = timed(appender.flush)[1], written_bytes() - before
+    read_all(store, 0, RECORDS)
+    return ns if TASK["paced"]["times_flush"] else written
 
 
 def follow() -> None:

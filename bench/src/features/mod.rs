@@ -3,7 +3,7 @@
 //!
 //! [`table`] lists the rows. [`calls`] measures them through a [`store`], which is Rust, C or SQLite,
 //! `features.py` does the same in Python, and [`commands`] on the command line. [`mod@compression`] makes the
-//! same calls with records that shrink.
+//! same calls with records that shrink, and [`small`] measures the fixed costs of a log.
 
 mod background;
 mod c;
@@ -17,6 +17,7 @@ mod plain;
 mod python;
 mod run;
 mod rust;
+mod small;
 #[cfg(feature = "peers")]
 mod sqlite;
 mod store;

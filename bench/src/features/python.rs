@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::calls::starts;
 use super::case::{Case, Missing, timed, timestamp_ms};
 use super::commands::{not_started, output};
+use super::small::{Metric, Paced};
 use super::store::{Append, Read};
 use crate::Result;
 
@@ -18,6 +19,8 @@ pub(super) enum Work {
     /// Appends the input until the time is up.
     Repeat(Append),
     Lookup(Read),
+    Small(Metric),
+    Paced(Paced),
     Other(&'static str),
 }
 
@@ -65,10 +68,12 @@ pub(super) fn command(case: &Case<'_>, module: &str, work: Work) -> Result<Comma
             let starts = Vec::from_iter(starts(kind, case));
             json!({"work": "lookup", "kind": kind, "count": kind.count(case), "starts": starts})
         }
+        Work::Small(metric) => json!({"work": "small", "metric": metric}),
+        Work::Paced(paced) => json!({"work": "paced", "paced": paced}),
         Work::Other(name) => json!({"work": name}),
     };
     let input = match (module, work) {
-        (_, Work::Append(_)) => case.scratch("out"),
+        (_, Work::Append(_) | Work::Small(_) | Work::Paced(_)) => case.scratch("out"),
         (_, Work::Repeat(_)) => case.empty_log()?,
         ("thalweg", _) => case.log()?,
         ("json", _) => case.json()?,
@@ -88,7 +93,7 @@ pub(super) fn command(case: &Case<'_>, module: &str, work: Work) -> Result<Comma
     Ok(command)
 }
 
-/// Returns the nanoseconds of one call or one record.
+/// Returns the trial's figure.
 pub(super) fn run(case: &Case<'_>, module: &str, work: Work) -> Result<f64> {
     Ok(serde_json::from_slice(&output(&mut command(case, module, work)?)?)?)
 }

@@ -14,6 +14,8 @@ const GROWTH: u64 = 10;
 const RECORDS: u64 = 250_000;
 const RECORDS_QUICK: u64 = 20_000;
 const RECORDS_MIN: u64 = 100;
+/// A quick run divides a row's own number of records by this.
+const QUICK_DIVISOR: u64 = 50;
 const VALUE_BYTES: usize = 100;
 /// An input's values are held in memory.
 const INPUT_BYTES_MAX: u64 = 4 << 30;
@@ -31,7 +33,9 @@ pub(crate) fn run(bench: &Bench<'_>, selection: &Selection) -> Result<()> {
     let sizes = [records / GROWTH, records];
     bench.report.borrow_mut().inputs = format!("{} and {records} records of {value_bytes} bytes", sizes[0]);
     for row in selection.choose(&rows(), |row| row.id)? {
-        let cases = sizes.map(|records| Case::new(bench, row.layout, records, value_bytes));
+        let own = row.records.map(|records| vec![records.div_ceil(bench.if_quick(QUICK_DIVISOR, 1))]);
+        let case = |records| Case::new(bench, row.layout, records, value_bytes);
+        let cases = Vec::from_iter(own.unwrap_or(sizes.into()).into_iter().map(case));
         for (ours, peer) in &row.groups {
             let ours = Vec::from_iter(ours.iter().filter(|way| is_wanted(selection, way.name)));
             compare(row, &cases, &ours, peer.as_ref())?;
@@ -40,7 +44,7 @@ pub(crate) fn run(bench: &Bench<'_>, selection: &Selection) -> Result<()> {
     Ok(())
 }
 
-fn compare(row: &Row, cases: &[Case<'_>; 2], ours: &[&Way], peer: Option<&Way>) -> Result<()> {
+fn compare(row: &Row, cases: &[Case<'_>], ours: &[&Way], peer: Option<&Way>) -> Result<()> {
     let bench = cases[0].bench;
     // None once the way is skipped.
     let new = |way: &Way| Some(Series { name: way.name.into(), ..Series::default() });
@@ -53,16 +57,18 @@ fn compare(row: &Row, cases: &[Case<'_>; 2], ours: &[&Way], peer: Option<&Way>) 
             trial(row, cases, peer, &mut beside)?;
         }
     }
-    let (id, per, unit) = (row.id, row.per, row.unit);
-    let cost = |thalweg| Cost { id: id.into(), per: per.into(), unit, thalweg, peer: beside.clone() };
+    let per = row.records.map_or_else(|| row.per.into(), |_| format!("log of {}", cases[0].records));
+    let (id, unit) = (row.id, row.unit);
+    let cost = |thalweg| Cost { id: id.into(), per: per.clone(), unit, thalweg, peer: beside.clone() };
     bench.report.borrow_mut().costs.extend(all.into_iter().flatten().map(cost));
     Ok(())
 }
 
 /// Adds one figure for each size to `series`, or empties it if the way has to be skipped.
-fn trial(row: &Row, cases: &[Case<'_>; 2], way: &Way, series: &mut Option<Series>) -> Result<()> {
+fn trial(row: &Row, cases: &[Case<'_>], way: &Way, series: &mut Option<Series>) -> Result<()> {
     let Some(mut grown) = series.take() else { return Ok(()) };
-    for (case, figures) in cases.iter().zip([&mut grown.small, &mut grown.large]) {
+    // A single size counts as the large one.
+    for (case, figures) in cases.iter().rev().zip([&mut grown.large, &mut grown.small]).rev() {
         let Some(figure) = attempt(case, row.id, way.name, || (way.trial)(case))? else { return Ok(()) };
         figures.push(figure);
     }

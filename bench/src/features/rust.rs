@@ -24,6 +24,7 @@ pub(super) const RUST: Api = Api {
         Ok(Box::new(Rust { partitions: vec![view.partition(&partition_name(0))?], log: Opened::View(view) }))
     },
     restore: |from, to| Ok(thalweg::restore(from, to).map(drop)?),
+    is_sqlite: false,
 };
 
 #[allow(clippy::large_enum_variant, reason = "a run has one")]
@@ -39,8 +40,7 @@ struct Rust {
 
 fn open(case: &Case<'_>, dir: &Path) -> Result<Box<dyn Store>> {
     let (engine, count) = (Engine::open(case.config(dir))?, case.layout.partitions as usize);
-    let existing = (0..count).map(|nth| engine.partition(&partition_name(nth)).ok()).collect::<Option<_>>();
-    let partitions = existing.map_or_else(|| partitions::create(&engine, count, Default::default()), Ok)?;
+    let partitions = partitions::open_or_create(&engine, count, PartitionConfig::default())?;
     Ok(Box::new(Rust { partitions, log: Opened::Engine(engine) }))
 }
 

@@ -23,6 +23,7 @@ pub(super) const SQLITE: Api = Api {
     open: |_, path| Ok(Box::new(open(path)?)),
     view: |_, path| Ok(Box::new(Connection::open(path)?)),
     restore: |from, to| Ok(fs::copy(from, to).and_then(|_| File::open(to)?.sync_all())?),
+    is_sqlite: true,
 };
 
 fn open(path: &Path) -> Result<Connection> {

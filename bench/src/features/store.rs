@@ -104,4 +104,6 @@ pub(super) struct Api {
     pub view: Open,
     /// From a backup to a new path.
     pub restore: fn(&Path, &Path) -> Result<()>,
+    /// Whether the command for its files is `sqlite3`.
+    pub is_sqlite: bool,
 }

@@ -4,10 +4,11 @@ use std::process::Command;
 
 use super::c::{self, C};
 use super::case::{Case, Layout};
-use super::commands::Outcome::{self, Copies, Prints, PrintsJson, Stores, StoresOne, Succeeds, Trims};
+use super::commands::Outcome::{self, Copies, Prints, PrintsJson, Stores, Succeeds, Trims};
 use super::follow::{self, Writer};
 use super::python::{self, Work};
 use super::rust::{self, RUST};
+use super::small::{self, Metric, Paced};
 use super::store::{Api, Append, Read};
 use super::{calls, commands, plain};
 use crate::Result;
@@ -50,6 +51,8 @@ pub(super) struct Row {
     pub per: &'static str,
     pub unit: Unit,
     pub layout: Layout,
+    /// The one size of its input, in place of the run's two.
+    pub records: Option<u64>,
     pub groups: Vec<Group>,
 }
 
@@ -58,7 +61,7 @@ fn way(name: &'static str, trial: impl Fn(&Case<'_>) -> Result<f64> + 'static) -
 }
 
 fn per_call(id: &'static str, layout: Layout) -> Row {
-    Row { id, per: "call", unit: Unit::Ns, layout, groups: Vec::new() }
+    Row { id, per: "call", unit: Unit::Ns, layout, records: None, groups: Vec::new() }
 }
 
 fn per_record(id: &'static str, layout: Layout) -> Row {
@@ -127,7 +130,8 @@ const CAT: Option<(&str, Outcome)> = Some(("cat {text}", Prints(Read::Scan)));
 const COPY: Option<(&str, Outcome)> = Some(("dd if={text} of={out} bs=1M conv=fsync", Copies));
 
 pub(super) fn rows() -> Vec<Row> {
-    [appends(), lookups(), scans(), formats(), followers(), upkeep()].into_iter().flatten().collect()
+    let all = [appends(), lookups(), scans(), formats(), followers(), upkeep(), small_logs()];
+    all.into_iter().flatten().collect()
 }
 
 fn appends() -> Vec<Row> {
@@ -144,8 +148,6 @@ fn appends() -> Vec<Row> {
         rust("append.accepted", OWN, Append::Accepted),
         rust("append.deadline", OWN, Append::Deadline),
         rust("append.many", Layout { name: None, ..SPREAD }, Append::Many),
-        per_call("append.new-log", OWN)
-            .cli(("{thalweg} log append p0 --create --data-dir={out}", StoresOne), None),
     ]
 }
 
@@ -300,5 +302,51 @@ fn upkeep() -> Vec<Row> {
         per_record("verify", SEALED)
             .with([way("rust", rust::verify)], way("direct read", plain::direct_scan))
             .cli(("{thalweg} verify --data-dir={log}", Succeeds), Some(("cksum {text}", Succeeds))),
+    ]
+}
+
+fn small_logs() -> Vec<Row> {
+    let sized = |id, records, value_bytes, is_bytes| Row {
+        unit: if is_bytes { Unit::Bytes } else { Unit::Ns },
+        records: Some(records),
+        ..per_call(id, Layout { value_bytes: Some(value_bytes), ..OWN })
+    };
+    let row = |id, records, metric| {
+        let call =
+            |is_command| move |api: Api, case: &Case<'_>| small::measure(api, case, metric, is_command);
+        let row = sized(id, records, 200, matches!(metric, Metric::Written | Metric::Disk));
+        let row =
+            if metric == Metric::Tail { row } else { row.native(call(false)).python(Work::Small(metric)) };
+        let (cli, shell) = (Way { name: "cli", ..in_rust(call(true)) }, in_sqlite(call(true)));
+        match (metric, records) {
+            // A command appends one record, and its close cannot be timed separately.
+            (Metric::Close, _) | (Metric::P99 | Metric::Disk, 2..) => row,
+            _ => row.with([cli], Way { name: "SQLite's shell", ..shell }),
+        }
+    };
+    let paced = |id, linger_us, times_flush| {
+        let it = Paced { linger_us, times_flush };
+        let (rust, c) = (way("rust", move |case| it.in_rust(case)), way("c", move |case| it.in_c(case)));
+        let file = way("plain file", move |case| it.in_file(case));
+        sized(id, 2000, 100, !times_flush).with([rust, c, in_python("thalweg", Work::Paced(it))], file)
+    };
+    vec![
+        row("small.create", 1, Metric::Create),
+        row("small.written", 1, Metric::Written),
+        row("small.disk.one", 1, Metric::Disk),
+        row("small.disk.some", 1000, Metric::Disk),
+        row("small.disk.many", 10_000, Metric::Disk),
+        row("small.close.one", 1, Metric::Close),
+        row("small.close.some", 1000, Metric::Close),
+        row("small.reopen.one", 1, Metric::Reopen),
+        row("small.reopen.some", 1000, Metric::Reopen),
+        row("small.reopen.many", 10_000, Metric::Reopen),
+        row("small.restart", 1, Metric::Restart),
+        row("small.recover", 1, Metric::Recover),
+        row("small.tail", 1000, Metric::Tail),
+        row("small.p99", 1000, Metric::P99),
+        paced("small.paced", 0, false),
+        paced("small.linger.written", 1_000_000, false),
+        paced("small.linger.flush", 1_000_000, true),
     ]
 }

@@ -23,6 +23,7 @@ use crate::append::KEPT_BYTES;
 use crate::bench::Bench;
 use crate::floor::{Floor, FloorKind};
 use crate::load::Loaded;
+use crate::partitions;
 
 const DIR: &str = "arrivals";
 const PARTITIONS: usize = 100;
@@ -43,6 +44,10 @@ pub(super) enum Scenario {
     Mixed,
     /// Each trial is the start of a new, prepared log. The peers take no part.
     Prepared,
+    /// The same without preparing, unless the settings ask for it.
+    New,
+    /// As `New`, but the log has had a short load, and was closed.
+    Reopened,
 }
 
 impl Scenario {
@@ -52,7 +57,9 @@ impl Scenario {
             Scenario::Growing => ("growing", "all kept"),
             Scenario::Retaining => ("retaining", "old ones discarded"),
             Scenario::Mixed => ("mixed", "one small partition kept"),
-            Scenario::Prepared => ("prepared", "a new log"),
+            Scenario::Prepared => ("prepared", "a new, prepared log"),
+            Scenario::New => ("new", "a new log"),
+            Scenario::Reopened => ("reopened", "a reopened log"),
         }
     }
 
@@ -152,8 +159,13 @@ fn own<'a>(
     load: &Load,
 ) -> Result<Box<dyn Subject + 'a>> {
     let dir = format!("{DIR}/thalweg");
-    if scenario == Scenario::Prepared {
+    if let Scenario::Prepared | Scenario::New | Scenario::Reopened = scenario {
         return Ok(subject(about, move |load| {
+            if scenario == Scenario::Reopened {
+                let log = OwnLog::open(bench, &dir, backend, scenario)?;
+                log.run(&Load::new(load.shape, load.time / 5))?;
+                log.engine.close()?;
+            }
             let loaded = OwnLog::open(bench, &dir, backend, scenario)?.run(load)?;
             bench.clear(&dir).map(|()| loaded)
         }));
@@ -173,7 +185,7 @@ struct OwnLog {
     partitions: Vec<Partition>,
     /// Only in [`Scenario::Mixed`].
     kept: Option<Partition>,
-    _engine: Engine,
+    engine: Engine,
 }
 
 impl OwnLog {
@@ -182,9 +194,11 @@ impl OwnLog {
         let mut config = PartitionConfig::default();
         let kept = (scenario == Scenario::Mixed).then(|| engine.create("kept", config)).transpose()?;
         config.retention.bytes_max = scenario.discards().then_some(KEPT_BYTES / PARTITIONS as u64);
-        let partitions = crate::partitions::create(&engine, PARTITIONS, config)?;
-        engine.prepare().wait()?;
-        Ok(OwnLog { partitions, kept, _engine: engine })
+        let partitions = partitions::open_or_create(&engine, PARTITIONS, config)?;
+        if !matches!(scenario, Scenario::New | Scenario::Reopened) {
+            engine.prepare().wait()?;
+        }
+        Ok(OwnLog { partitions, kept, engine })
     }
 
     fn run(&self, load: &Load) -> Result<Loaded> {

@@ -155,7 +155,7 @@ impl Preset {
         };
         let growing = [1000, 5000, 20_000, 30_000].map(|per_s| case(Growing, per_s));
         let retaining = [20_000, 50_000].map(|per_s| case(Retaining, per_s));
-        let own = [case(Mixed, 50_000), case(Prepared, 30_000)];
+        let own = [case(Mixed, 50_000), case(Prepared, 30_000), case(New, 50_000), case(Reopened, 50_000)];
         let cases = growing.into_iter().chain(retaining).chain(own).collect();
         let metrics = &[Rate, P50, P99, P999, Longest, Steal];
         Preset { name: "latency", peers: PeerSet::Fastest, metrics, cases }

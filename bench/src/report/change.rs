@@ -35,7 +35,9 @@ impl Better {
     pub(crate) fn of_unit(unit: Unit) -> Better {
         match unit {
             Unit::RateRatio | Unit::RecordsPerS | Unit::BytesPerS => Better::Higher,
-            Unit::Ratio | Unit::Ns | Unit::Us | Unit::S | Unit::Count | Unit::CorePercent => Better::Lower,
+            Unit::Ratio | Unit::Ns | Unit::Us | Unit::S | Unit::Bytes | Unit::Count | Unit::CorePercent => {
+                Better::Lower
+            }
         }
     }
 }

@@ -32,7 +32,7 @@ static uint64_t pay(ThalwegLog *log) {
 int main(void) {
     ThalwegLog *log;
     check(thalweg_on_warning(warn, stderr));
-    check(thalweg_open("ledger", THALWEG_SMALL, &log));
+    check(thalweg_open("ledger", 0, &log));
     pay(log);
     check(thalweg_backup(log, "ledger-backup", show, stderr));
     pay(log); /* not in the backup */
@@ -44,7 +44,7 @@ int main(void) {
         return 1;
     }
     check(thalweg_restore("ledger-backup", "ledger", show, stderr));
-    check(thalweg_open("ledger", THALWEG_SMALL, &log));
+    check(thalweg_open("ledger", 0, &log));
     printf("the restored log continues at offset %" PRIu64 "\n", pay(log));
     check(thalweg_close(log));
     return 0;

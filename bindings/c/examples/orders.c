@@ -46,7 +46,7 @@ static void append_many(const ThalwegPartition *orders) {
 int main(int argc, char **argv) {
     ThalwegLog *log;
     ThalwegPartition *orders;
-    check(thalweg_open(argc > 1 ? argv[1] : "example-data", THALWEG_SMALL, &log));
+    check(thalweg_open(argc > 1 ? argv[1] : "example-data", 0, &log));
     check(thalweg_create(log, "orders", &orders));
     append_many(orders);
 

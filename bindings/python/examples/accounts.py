@@ -63,7 +63,7 @@ def respond(log: thalweg.Log, line: str) -> int | str:
 
 
 def serve(store: str) -> None:
-    with thalweg.open("events", store=store, recover=True, small=True, settings=UPLOADS) as log:
+    with thalweg.open("events", store=store, recover=True, settings=UPLOADS) as log:
         for line in sys.stdin:
             try:
                 print(respond(log, line), flush=True)
@@ -96,7 +96,7 @@ def apply_events(log: thalweg.Log, reset: bool) -> None:
 
 
 def project() -> None:
-    with thalweg.open("projection", small=True) as log:
+    with thalweg.open("projection") as log:
         try:
             apply_events(log, reset=False)
         except thalweg.ConflictError:

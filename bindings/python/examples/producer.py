@@ -5,7 +5,7 @@ from threading import Thread
 
 import thalweg
 
-log = thalweg.open("queue", small=True, share_tail=True)
+log = thalweg.open("queue", share_tail=True)
 jobs = log.partition("jobs", create=True)
 jobs.configure({"retention.bytes_max": 1 << 30})  # a consumer that is further behind gets an error
 print("ready", flush=True)

@@ -21,7 +21,7 @@ UPLOADS: thalweg.Settings = {"tier.upload_age_max_ms": 1000}
 
 def record(store: str) -> None:
     """Prints how many ticks are durable. The feed starts with the tick of the first number."""
-    with thalweg.open("market", store=store, small=True, share_tail=True, settings=UPLOADS) as log:
+    with thalweg.open("market", store=store, share_tail=True, settings=UPLOADS) as log:
         with log.partition("ticks", create=True, settings=TICKS).appender() as appender:
             print(appender.end, flush=True)
             for line in sys.stdin:

@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use serde::Serialize;
-use thalweg::config::AUTO;
-use thalweg::internal::auto::Auto;
 use thalweg::internal::superblock::SUPERBLOCK_NAME;
 use thalweg::internal::{StoreRecord, StoreRole, ViewExt};
 use thalweg::{Config, Engine};
@@ -28,10 +26,6 @@ use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::{Out, remark, size};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
 use crate::terminal::times::rfc3339;
-
-/// A program's log with fewer bytes in its store gets small WAL files: the default ones would exceed its
-/// size.
-const SMALL_LOG_BYTES_MAX: u64 = 64 << 20;
 
 /// Arguments of `thalweg recover`.
 #[derive(Debug, clap::Args)]
@@ -82,10 +76,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
         let question = "Take the store from its owner? To only test a recovery, use --drill.";
         args.consent.require(question, "nothing was changed")?;
     }
-    let mut config = super::tier::broker_config(global)?;
-    if !is_broker && root.object_bytes() < SMALL_LOG_BYTES_MAX {
-        use_small_files(&mut config);
-    }
+    let config = super::tier::broker_config(global)?;
     let recovery = if is_broker || args.drill {
         let engine = open::open_or_make(config)?;
         let recovery = runtime.block_on(recover(&engine, store, &data_dir, args)).with_context(|| {
@@ -140,14 +131,6 @@ fn name_what_is_missing(root: &Catalog, is_broker: bool) {
     remark(format_args!(
         "the store lacks what was written after its last upload{when}, and the records of {local}"
     ));
-}
-
-/// Gives a new directory the WAL files of [`Config::small`], unless the settings have other sizes.
-fn use_small_files(config: &mut Config) {
-    if config.wal.file_bytes == AUTO && config.group.bytes_max == u32::AUTO {
-        (config.wal.file_bytes, config.group.bytes_max) = (1 << 20, 256 << 10);
-        remark(format_args!("this small log gets WAL files of 1 MiB; set wal.file_bytes for another size"));
-    }
 }
 
 /// Recovers as a program's own opening does.

@@ -39,6 +39,17 @@ fn features_measures_the_chosen_rows_and_names_what_it_skips() {
 }
 
 #[test]
+fn features_measures_a_small_log_in_each_interface() {
+    let loads = "small.disk.one,small.reopen.some,small.restart,small.tail,small.linger.flush";
+    let line = format!("bench features --quick --loads {loads} --interfaces rust,c,cli --json");
+    let report = Home::new().run(&line).json().remove(0);
+    let costs = report["costs"].as_array().unwrap();
+    assert_eq!(costs.len(), 12, "{report}");
+    assert!(costs.iter().all(|cost| cost["thalweg"]["large"][0].as_f64() > Some(0.0)), "{report}");
+    assert_eq!([&costs[0]["unit"], &costs[0]["per"], &costs[3]["per"]], ["bytes", "log of 1", "log of 20"]);
+}
+
+#[test]
 fn compression_shrinks_events_as_real_ones_shrink_and_leaves_noise_alone() {
     let loads = "append.appender.ticks,get.cached.json,size.batches.json,size.batches.noise";
     let line = format!("bench compression --quick --loads {loads} --interfaces c,broker --json");
@@ -124,7 +135,7 @@ fn latency_is_plotted_against_the_offered_load() {
 
 #[test]
 fn latency_measures_only_the_chosen_engines() {
-    let chosen = "--loads mixed,prepared --engines bare_log,thalweg";
+    let chosen = "--loads mixed,prepared,reopened --engines bare_log,thalweg";
     let report = Home::new().run(&format!("bench latency --quick {chosen} --duration 0.1 --json")).json();
     let figures = report[0]["figures"].as_array().unwrap();
     let longest = figures.iter().filter(|figure| figure["id"].as_str().unwrap().ends_with(".longest"));
@@ -136,6 +147,8 @@ fn latency_measures_only_the_chosen_engines() {
             "latency.mixed.50000.bare_log.longest",
             "latency.prepared.30000.thalweg.longest",
             "latency.prepared.30000.bare_log.longest",
+            "latency.reopened.50000.thalweg.longest",
+            "latency.reopened.50000.bare_log.longest",
         ]
     );
 }

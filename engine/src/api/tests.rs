@@ -13,6 +13,7 @@ mod polling;
 mod prefixes;
 mod presets;
 mod reading;
+mod resizing;
 mod resuming;
 mod retaining;
 mod viewing;

@@ -132,6 +132,13 @@ impl Loan {
         self.is_shard_writing || self.in_flight.is_some()
     }
 
+    /// Whether the callers' commits are using up the written blocks, so that the WAL should grow or roll.
+    fn needs_blocks(&self) -> bool {
+        let state = &self.state;
+        !self.submitted.is_empty()
+            && (state.is_growth_due(|| state.wal_lead()) || state.wal.has_better_spare())
+    }
+
     /// Whether the shard would sleep past the time for an idle marker.
     fn is_marker_late(&self) -> bool {
         let after_us = self.pipeline.config.wal.idle_marker_delay_us.into();
@@ -187,6 +194,7 @@ impl Commit for Loan {
             || has_group
             || !self.state.deferred_fetches.is_empty()
             || self.is_marker_late()
+            || self.needs_blocks()
             || (!self.is_writing() && self.pipeline.watch_appenders(&self.state))
     }
 }

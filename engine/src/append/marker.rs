@@ -7,6 +7,7 @@ use thalweg_io::BLOCK;
 use crate::append::committer::{Committer, Proof};
 use crate::append::formed::{InFlight, Writer};
 use crate::ids::{GroupNumber, WalPosition};
+use crate::maintain::shrink::shrink_wal;
 use crate::planted::{Planted, planted};
 use crate::state::Core;
 
@@ -46,7 +47,7 @@ impl Committer {
             // block for the file's header.
             let place = wal.active.as_ref().and_then(|active| {
                 let len = if active.position == 0 { 2 * BLOCK } else { BLOCK };
-                let fits = active.position + len as u64 <= wal.file_bytes;
+                let fits = active.position + len as u64 <= wal.end();
                 let position = WalPosition::new(active.sequence, active.position, wal.stride());
                 fits.then_some((position, len))
             });
@@ -84,9 +85,12 @@ impl Committer {
         self.record_end(async |core, durable| core.record_durable(durable).await);
     }
 
-    /// Records in the manifest that the log ends here, until it is opened again.
+    /// Shrinks the WAL, and records in the manifest that the log ends here, until it is opened again.
     pub(crate) fn record_close(&self) {
-        self.record_end(async |core, last| core.record_close(last).await);
+        self.record_end(async |core, last| {
+            shrink_wal(core).await;
+            core.record_close(last).await;
+        });
     }
 
     fn record_end(&self, record: impl AsyncFnOnce(&Rc<Core>, GroupNumber) + 'static) {

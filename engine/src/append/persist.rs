@@ -13,6 +13,7 @@ use crate::append::planted::{self, group_durability, is_written, proven};
 use crate::append::share::share;
 use crate::ids::WalPosition;
 use crate::maintain::backlog::update_wal_backlog;
+use crate::maintain::grow::is_growth_due;
 use crate::maintain::prepare::should_roll_early;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::{serve_deferred, serve_from_memory};
@@ -200,11 +201,14 @@ impl Committer {
         serve_deferred(&core);
     }
 
-    /// Prepares for the groups after those that were just written: applies backpressure, leaves a file whose
-    /// written blocks are used up, and faults in the tail cache ahead of them.
+    /// Prepares for the groups after those that were just written: applies backpressure, has a short file
+    /// grow, leaves a file whose written blocks are used up, and faults in the tail cache ahead of them.
     pub(super) fn note_wal_growth(&self) {
         let core = &self.core;
         update_wal_backlog(core, &core.state());
+        if is_growth_due(core) {
+            core.maintain.notify(usize::MAX);
+        }
         let rolls_early = should_roll_early(core);
         let mut state = core.state_mut();
         state.roll_wanted |= rolls_early;

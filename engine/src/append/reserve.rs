@@ -64,9 +64,9 @@ impl Pipeline {
             CONTROL_RESERVE
         } else {
             match self.priority(state, arrival) {
-                Priority::Bulk | Priority::Normal => state.wal.file_bytes / 2,
-                Priority::Essential => state.wal.file_bytes / 8,
-                Priority::Critical => state.wal.file_bytes / 32,
+                Priority::Bulk | Priority::Normal => state.wal.end() / 2,
+                Priority::Essential => state.wal.end() / 8,
+                Priority::Critical => state.wal.end() / 32,
             }
         }
     }

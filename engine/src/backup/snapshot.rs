@@ -48,6 +48,7 @@ impl<'a> Snapshot<'a> {
             wal.retain(|prefix| prefix.sequence >= manifest.floor);
             // Spare WAL files are left out, because opening the backup creates them.
             manifest.wal_files = wal.iter().map(|prefix| prefix.file).collect();
+            manifest.wal_lengths.retain(|file, _| manifest.wal_files.contains(file));
             // Record what is durable, so that corruption in the last group is not mistaken for a torn write.
             manifest.durable = manifest.durable.max(published);
             pins.restrict_to(manifest.wal_files.iter().chain(manifest.segments.keys()).copied());

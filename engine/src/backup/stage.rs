@@ -64,7 +64,8 @@ impl<B: StagingBackend> Stager<'_, B> {
             target.create_dir(&dir.join(&place.dir)).await?;
             for prefix in &image.wal {
                 let path = file_path(&place.dir, prefix.file);
-                copier.copy(&path, prefix.len, superblock.wal_file_bytes).await?;
+                let listed = image.manifest.wal_file_bytes(prefix.file, superblock.wal_file_bytes);
+                copier.copy(&path, prefix.len, listed).await?;
                 pins.unpin(prefix.file);
             }
         }

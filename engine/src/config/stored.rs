@@ -3,11 +3,18 @@
 use crate::clock::ClockGuard;
 use crate::config::auto::Auto;
 use crate::config::{Config, ConfigError};
+use crate::wire::SHORT_WAL_VERSION;
 
 /// These settings with the format version that the directory is raised to.
 #[must_use]
 pub fn with_format_version(config: Config, format_version: u8) -> Config {
     Config { format_version, ..config }
+}
+
+/// These settings with a WAL that has its full size from the start, and keeps it.
+#[must_use]
+pub fn with_full_wal(config: Config) -> Config {
+    Config { full_wal: true, ..config }
 }
 
 /// These settings with a [shared guard](ClockGuard::shared), in place of one for each shard.
@@ -23,6 +30,11 @@ pub fn clock_of(config: &Config) -> Option<ClockGuard> {
 }
 
 impl Config {
+    /// Whether the WAL has its full size from the start, and keeps it.
+    pub(crate) fn keeps_full_wal(&self) -> bool {
+        self.full_wal || self.prepare_log || self.format_version < SHORT_WAL_VERSION
+    }
+
     /// Takes the directory's number of shards and length of WAL files unless they are set, and lowers an
     /// `auto` group size that those files cannot hold.
     pub(crate) fn adopt_stored(&mut self, shards: u16, wal_file_bytes: u64) {

@@ -99,6 +99,10 @@ pub enum DumpedChange {
     WalFileRemoved {
         file: u64,
     },
+    WalFileLength {
+        file: u64,
+        bytes: u64,
+    },
     Floor {
         sequence: u64,
         group: u64,
@@ -165,6 +169,7 @@ impl DumpedChange {
         Some(match change {
             Change::WalFileAdded(file) => DumpedChange::WalFileAdded { file: file.0 },
             Change::WalFileRemoved(file) => DumpedChange::WalFileRemoved { file: file.0 },
+            &Change::WalFileLength { file, bytes } => DumpedChange::WalFileLength { file: file.0, bytes },
             Change::Floor { sequence, group } => DumpedChange::Floor { sequence: sequence.0, group: group.0 },
             Change::SegmentAdded(meta) => DumpedChange::SegmentAdded {
                 file: meta.file.0,

@@ -149,7 +149,7 @@ pub(crate) async fn read_wal(
     let (files, gone): (Vec<_>, Vec<_>) = manifest.wal_files.iter().partition(|file| there.contains(file));
     let identity = wal_identity(place, manifest);
     let outside = manifest.durable_group();
-    let files = WalFiles { dir: &place.dir, listed: &files, strays, mode: OpenMode::Read };
+    let files = WalFiles { dir: &place.dir, listed: &files, manifest, strays, mode: OpenMode::Read };
     let scan = scan(reactor, files, &identity, outside, &mut |_, _, _| {}).await?;
     Ok((scan, gone))
 }

@@ -55,8 +55,9 @@ fn require_room(core: &Core, files: usize) -> Result<(), PrepareError> {
 /// # Errors
 /// [`PrepareError::NoSpace`].
 pub(crate) fn require_ring_space(core: &Core) -> Result<(), PrepareError> {
+    let missing = missing_files(core) + usize::from(core.state().wal.short_file().is_some());
     // The other shards probably lack as many.
-    let (missing, others) = (missing_files(core), usize::from(core.shards) - 1);
+    let others = usize::from(core.shards) - 1;
     require_room(core, missing + missing.saturating_sub(1) * others)
 }
 
@@ -102,7 +103,7 @@ pub(crate) fn advance_ring(core: &Core) -> Result<bool, PrepareError> {
     let has_spares = missing == 0
         && wal.filling.is_none()
         && !wal.spares.is_empty()
-        && wal.spares.iter().all(|spare| spare.filled_to >= wal.file_bytes);
+        && wal.spares.iter().all(|spare| spare.filled_to >= spare.len);
     let unwritten = files_to_retire(wal);
     if has_spares && unwritten.is_empty() && wal.retiring.is_empty() {
         return Ok(true);

@@ -24,6 +24,7 @@ mod due;
 pub(crate) mod erase;
 pub(crate) mod expire;
 pub(crate) mod full_ring;
+pub(crate) mod grow;
 mod input;
 mod keys;
 mod layout;
@@ -44,6 +45,7 @@ pub(crate) mod scan;
 pub(crate) mod schedule;
 pub(crate) mod scrub;
 mod seal;
+pub(crate) mod shrink;
 mod source;
 pub(crate) mod space;
 mod survivors;
@@ -59,6 +61,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
+use crate::maintain::grow::grow_if_due;
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::purge::{TailPurge, purge_quarantine};
@@ -222,11 +225,13 @@ async fn wait_for_work(core: &Core, micros: u64) {
     tick(core);
 }
 
-/// Keeps spare WAL files ready.
+/// Keeps WAL space ready: extends a short file, and prepares spare ones.
 async fn keep_spares(core: Rc<Core>) {
     while !core.is_stopping() {
         check_space(&core);
+        let grown = grow_if_due(&core).await;
         let step = match wanted_spare(&core) {
+            _ if !matches!(grown, Ok(false)) => grown.map(drop),
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
             Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
             Some(Spare::New) => match require_wal_space(&core) {
@@ -239,7 +244,8 @@ async fn keep_spares(core: Rc<Core>) {
                 // The ring needs no new file, perhaps because sealing has freed one.
                 core.state_mut().failures.succeeded(Job::Prepare);
                 end_shortage(&core);
-                wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
+                let retry_us = core.state().wal.growth.failure.as_ref().map_or(u64::MAX, |_| RETRY_AFTER_US);
+                wait_for_work(&core, retry_us.min(core.config.segment.check_interval_ms * 1000)).await;
                 continue;
             }
         };
@@ -337,7 +343,7 @@ async fn finish_step(core: &Core, job: Job, step: Result<(), MaintainError>) -> 
         Ok(()) => {
             let mut state = core.state_mut();
             state.failures.succeeded(job);
-            if !state.wal.spares.is_empty() {
+            if state.wal.can_continue() {
                 state.out_of_space = state.borrows_reserve;
             }
             update_wal_backlog(core, &state);

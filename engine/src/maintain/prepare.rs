@@ -4,6 +4,8 @@
 //! four times as long. So the WAL *recycles* a dead segment if there is one, and otherwise *prewrites* a new
 //! file with zeros, as fast as commits will need it and the device's budget allows. Appends never wait for
 //! the zeros, because the space is reserved. Large commits and a log that grows flat out get none.
+//!
+//! A [short](crate::wal::growth) WAL gets a spare only when it has to leave its file.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,7 +17,7 @@ use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
 use crate::maintain::full_ring::{fail_preparation, wants_extra_file};
 use crate::maintain::remove::remove_file;
-use crate::maintain::seal::{close_later, request_roll_by_age};
+use crate::maintain::seal::{close_later, is_roll_due, request_roll_by_age};
 use crate::maintain::space::Space;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
@@ -48,7 +50,7 @@ pub(crate) async fn zero_fill(scheduler: &Scheduler, file: FileId, from: u64, to
 
 /// Reserves `len` bytes for a file that has `written` ones. Where the file system cannot reserve space, it
 /// writes zeros. Returns where the written blocks end.
-pub(super) async fn reserve(scheduler: &Scheduler, file: FileId, written: u64, len: u64) -> io::Result<u64> {
+pub(crate) async fn reserve(scheduler: &Scheduler, file: FileId, written: u64, len: u64) -> io::Result<u64> {
     let reply = scheduler.reactor().start(Op::Allocate { file, len }).await.result?;
     let filled = if matches!(reply, Reply::Unreserved) { len } else { written };
     zero_fill(scheduler, file, written, filled).await?;
@@ -60,7 +62,7 @@ pub(super) async fn reserve(scheduler: &Scheduler, file: FileId, written: u64, l
 ///
 /// # Errors
 /// If an I/O operation fails. No file is left at `path` then.
-pub(crate) async fn make_file(scheduler: &Scheduler, path: PathBuf, len: u64) -> io::Result<(FileId, u64)> {
+async fn make_file(scheduler: &Scheduler, path: PathBuf, len: u64) -> io::Result<(FileId, u64)> {
     let reactor = scheduler.reactor();
     let temporary = path.with_extension("tmp");
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
@@ -100,7 +102,7 @@ pub(super) enum Spare {
     New,
     /// Create a new file that only a [prepared](crate::Log::prepare) log keeps.
     Extra,
-    /// Remove a spare file that is retiring, before anything else.
+    /// Remove a spare file that is retiring or too short, before anything else.
     Retired(FileNumber),
 }
 
@@ -132,7 +134,7 @@ fn large_commit_bytes(core: &Core, estimate: &Estimate) -> u64 {
 
 /// Whether to write zeros: a program waits for them, or the I/O budget allows it, the commits are small and
 /// their rate is moderate.
-fn should_prewrite(core: &Core) -> bool {
+pub(super) fn should_prewrite(core: &Core) -> bool {
     let (scheduler, budget) = (&core.scheduler, core.scheduler.budget());
     core.state().preparation.is_running()
         || budget.allows_prewriting()
@@ -161,10 +163,23 @@ fn may_fill(core: &Core) -> bool {
 /// The next step for the spare files, if the ring needs one.
 pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
     let state = core.state();
-    if let Some(spare) = state.wal.spares.iter().find(|spare| state.wal.retiring.contains(&spare.number)) {
+    let wal = &state.wal;
+    // On a full disk, a short spare is better than none.
+    let is_outgrown =
+        |it: &SpareFile| it.len < wal.file_bytes && !wal.is_short() && !Space::measure(core).is_short;
+    let is_unfit = |it: &&SpareFile| wal.retiring.contains(&it.number) || is_outgrown(it);
+    if let Some(spare) = wal.spares.iter().find(is_unfit) {
         return Some(Spare::Retired(spare.number));
     }
-    let unfilled = state.wal.spares.iter().filter(|spare| spare.filled_to < state.wal.file_bytes);
+    if wal.is_short() {
+        let is_used_up = match wal.short_file() {
+            Some(_) => wal.growth.failure.is_some(),
+            None => wal.active.is_none() || core.scheduler.backpressure.lacks_spare(),
+        };
+        let may_add = wal.spares.is_empty() && wal.files() < core.wal_files_max;
+        return (may_add && (is_used_up || is_roll_due(core))).then_some(Spare::New);
+    }
+    let unfilled = state.wal.spares.iter().filter(|spare| spare.filled_to < spare.len);
     let unfilled =
         unfilled.max_by_key(|spare| spare.filled_to).filter(|_| may_fill(core)).copied().map(Spare::Unfilled);
     if state.wal.files() >= core.wal_files_max {
@@ -189,6 +204,7 @@ pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
 pub(super) fn takes_dead(core: &Core) -> bool {
     let state = core.state();
     state.wal.files() < core.wal_files_max
+        && !state.wal.is_short()
         && state.wal.spares.len() < RECYCLED_SPARES_MAX
         && !state.borrows_reserve
         && !state.erasure.is_running
@@ -199,6 +215,7 @@ pub(super) fn takes_dead(core: &Core) -> bool {
 pub(super) fn awaits_recycling(core: &Core, dead: &SegmentState, ahead: usize) -> bool {
     let now_ms = core.reactor.wall_ms();
     ahead < RECYCLED_SPARES_MAX
+        && !core.state().wal.is_short()
         && !core.state().erasure.is_running
         && core.scheduler.commit_bytes() > 0
         && dead.removed.is_some_and(|removed| now_ms.abs_diff(removed.last_ms) < DEAD_WAIT_MS)
@@ -206,14 +223,19 @@ pub(super) fn awaits_recycling(core: &Core, dead: &SegmentState, ahead: usize) -
         && !Space::measure(core).is_short
 }
 
-/// Adds a file to the WAL ring. It can be used before it is prewritten.
+/// Adds a file to the WAL ring. A full-size one can be used before it is prewritten.
 pub(crate) async fn prepare_spare(core: &Rc<Core>) -> Result<(), MaintainError> {
     let number: FileNumber = core.state_mut().take_file_number();
-    let file_bytes = core.state().wal.file_bytes;
-    let (id, filled_to) = make_file(&core.scheduler, core.path(number), file_bytes).await?;
-    // Add the file to the manifest before using it, so that recovery detects its loss.
-    if let Err(error) = core.commit_manifest(vec![Change::WalFileAdded(number)]).await {
-        let error = MaintainError::from(error);
+    let (len, file_bytes) = (core.state().wal.next_file_bytes(), core.state().wal.file_bytes);
+    let (id, mut filled_to) = make_file(&core.scheduler, core.path(number), len).await?;
+    let added = async {
+        if len < file_bytes {
+            zero_fill(&core.scheduler, id, std::mem::replace(&mut filled_to, len), len).await?;
+        }
+        // Add the file to the manifest before using it, so that recovery detects its loss.
+        Ok::<_, MaintainError>(core.commit_manifest(Change::add_wal_file(number, len, file_bytes)).await?)
+    };
+    if let Err(error) = added.await {
         let _ = core.reactor.run(Op::Close { file: id }).await;
         if !error.is_fatal() {
             remove_file(core, number).await;
@@ -221,8 +243,11 @@ pub(crate) async fn prepare_spare(core: &Rc<Core>) -> Result<(), MaintainError> 
         return Err(error);
     }
     let mut state = core.state_mut();
-    state.wal.spares.push_back(SpareFile { number, id, filled_to });
+    state.wal.spares.push_back(SpareFile { number, id, len, filled_to });
     state.out_of_space = state.borrows_reserve;
+    drop(state);
+    // A short WAL may have waited for this file to roll.
+    request_roll_by_age(core);
     core.mailbox.wake();
     Ok(())
 }
@@ -287,8 +312,7 @@ async fn discard_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), Maintain
 }
 
 async fn write_zeros(core: &Core, spare: SpareFile) -> io::Result<()> {
-    let SpareFile { number, id: file, filled_to: mut at } = spare;
-    let len = core.state().wal.file_bytes;
+    let SpareFile { number, id: file, len, filled_to: mut at } = spare;
     let mut zeros = zeros(len);
     while at < len && may_fill(core) {
         core.scheduler.pace_prewriting(len - at, core.state().wal.prewritten_bytes().saturating_sub(at));

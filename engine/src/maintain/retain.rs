@@ -318,7 +318,9 @@ pub(super) async fn recycle(core: &Rc<Core>, number: FileNumber) -> Result<(), M
         Ok::<_, MaintainError>(filled_to)
     };
     match ready.await {
-        Ok(filled_to) => core.state_mut().wal.spares.push_back(SpareFile { number, id, filled_to }),
+        Ok(filled_to) => {
+            core.state_mut().wal.spares.push_back(SpareFile { number, id, len: file_bytes, filled_to })
+        }
         Err(error) => {
             let _ = core.reactor.run(Op::Close { file: id }).await;
             if !error.is_fatal() {

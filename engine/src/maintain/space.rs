@@ -52,9 +52,10 @@ impl Space {
     pub(super) fn measure(core: &Core) -> Space {
         let (state, free_bytes) = (core.state(), core.free_bytes());
         let kept = reserve_bytes(core, &state) + headroom_bytes(core, &state);
-        let is_short = state.out_of_space || free_bytes < kept + state.wal.file_bytes;
+        let file_bytes = state.wal.next_file_bytes();
+        let is_short = state.out_of_space || free_bytes < kept + file_bytes;
         // The WAL has priority: it may need a file during the rewrite, and another soon after.
-        Space { free_bytes, reserved_bytes: kept + 2 * state.wal.file_bytes, is_short }
+        Space { free_bytes, reserved_bytes: kept + 2 * file_bytes, is_short }
     }
 
     /// The bytes available to a rewrite that frees no space.
@@ -87,10 +88,10 @@ pub(super) fn require_space(core: &Core, bytes: u64) -> io::Result<()> {
 /// # Errors
 /// A `StorageFull` error if it may not.
 pub(super) fn require_wal_space(core: &Core) -> io::Result<()> {
-    let file_bytes = core.state().wal.file_bytes;
+    let file_bytes = core.state().wal.next_file_bytes();
     let Err(error) = require_space(core, file_bytes) else { return Ok(()) };
     let mut state = core.state_mut();
-    let left = state.wal.active.as_ref().map_or(0, |active| file_bytes.saturating_sub(active.position));
+    let left = state.wal.active.as_ref().map_or(0, |active| state.wal.end().saturating_sub(active.position));
     // Borrow early if there is space for sealing, which returns the file's space: no removal is rejected
     // then. Otherwise borrow only as a last resort.
     let left_min =
@@ -108,9 +109,9 @@ pub(super) fn end_shortage(core: &Core) {
     let mut state = core.state_mut();
     let has_recovered = state.out_of_space
         && !state.borrows_reserve
-        && !state.wal.spares.is_empty()
+        && state.wal.can_continue()
         && !state.failures.is_retrying(Job::Seal)
-        && core.free_bytes() >= reserve_bytes(core, &state) + state.wal.file_bytes;
+        && core.free_bytes() >= reserve_bytes(core, &state) + state.wal.next_file_bytes();
     if has_recovered {
         state.out_of_space = false;
         drop(state);
@@ -126,10 +127,10 @@ pub(super) fn check_space(core: &Core) {
     let lacks_headroom = headroom > 0 && core.free_bytes() < reserve + headroom;
     state.lacks_headroom = lacks_headroom;
     // Without a spare, the borrowed file may not be allocated yet.
-    let owed = if state.wal.spares.is_empty() { state.wal.file_bytes } else { 0 };
+    let owed = if state.wal.spares.is_empty() { state.wal.next_file_bytes() } else { 0 };
     if state.borrows_reserve && core.free_bytes() >= reserve + owed {
         state.borrows_reserve = false;
-        state.out_of_space &= state.wal.spares.is_empty();
+        state.out_of_space &= !state.wal.can_continue();
     }
     let error = state.capacity_error();
     if error.is_none() {

@@ -80,7 +80,7 @@ fn watched_at(core: &Core, index: usize) -> Option<Watched> {
     // A file that is being promoted is a segment, which retention may remove.
     let full = wal.full.iter().filter(|file| !file.is_resized).map(|file| (file.number, file.id, 0));
     let spares = wal.spares.iter().map(|spare| (spare.number, spare.id, 0));
-    let active = wal.active.iter().map(|active| (active.number, active.id, wal.file_bytes));
+    let active = wal.active.iter().map(|active| (active.number, active.id, wal.end()));
     match index {
         0 => Some(name(PathBuf::new())),
         1 => Some(name(SUPERBLOCK_NAME.into())),

@@ -24,8 +24,8 @@ use crate::manifest::prefix::TieredPrefix;
 use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
 use crate::wire::{
-    Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION, PREFIX_VERSION, REPLICA_VERSION, check_crc,
-    push_prefixed,
+    Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION, PREFIX_VERSION, REPLICA_VERSION, SHORT_WAL_VERSION,
+    check_crc, push_prefixed,
 };
 
 /// Bytes before the changes.
@@ -34,6 +34,7 @@ const EDIT_MAGIC: [u8; 8] = *b"TLWMAN\x00\x01";
 const HISTORY_TAG: u8 = 16;
 const TOMBSTONES_TAG: u8 = 17;
 const PREFIX_TAG: u8 = 18;
+const WAL_LENGTH_TAG: u8 = 19;
 
 /// An edit's header fields: which manifest it belongs to, and which edit it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +59,10 @@ fn push_change(out: &mut Vec<u8>, change: &Change) {
     match change {
         Change::WalFileAdded(file) => tagged(out, 1, file.0),
         Change::WalFileRemoved(file) => tagged(out, 2, file.0),
+        Change::WalFileLength { file, bytes } => {
+            tagged(out, WAL_LENGTH_TAG, file.0);
+            out.extend_from_slice(&bytes.to_le_bytes());
+        }
         Change::Floor { sequence, group } => {
             tagged(out, 3, sequence.0);
             out.extend_from_slice(&group.0.to_le_bytes());
@@ -166,6 +171,10 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
             end: Offset(fields.u64("end of the tombstones")?),
         },
         PREFIX_TAG => Change::TieredPrefix(read_partition(fields)?, TieredPrefix::read(fields)?),
+        WAL_LENGTH_TAG => Change::WalFileLength {
+            file: FileNumber(fields.u64("WAL file")?),
+            bytes: fields.u64("WAL file length")?,
+        },
         tag if ReplicaChange::has_tag(tag) => {
             Change::Replica(ReplicaChange::read(tag, read_partition(fields)?, fields)?)
         }
@@ -179,6 +188,7 @@ fn version_of(changes: &[Change]) -> u8 {
         Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => format_version(config),
         Change::History(_) | Change::TombstonesDropped { .. } => HISTORY_VERSION,
         Change::TieredPrefix(..) => PREFIX_VERSION,
+        Change::WalFileLength { .. } => SHORT_WAL_VERSION,
         Change::Replica(_) => REPLICA_VERSION,
         _ => EDIT_MAGIC[7],
     };

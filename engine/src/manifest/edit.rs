@@ -45,6 +45,13 @@ pub enum Change {
     WalFileAdded(FileNumber),
     /// A file leaves the WAL ring: promoted to a segment, or no longer needed.
     WalFileRemoved(FileNumber),
+    /// Sets the length that a WAL file must have. It needs format version 4.
+    WalFileLength {
+        /// The file.
+        file: FileNumber,
+        /// A multiple of 4,096, or 0 for the full length, which a file has when it is added.
+        bytes: u64,
+    },
     /// Everything before this WAL file is in segments.
     Floor {
         /// The first WAL file that is still needed.
@@ -107,6 +114,12 @@ pub enum Change {
 }
 
 impl Change {
+    /// Adds a file of `len` bytes to a WAL whose full-size files have `file_bytes`.
+    pub(crate) fn add_wal_file(file: FileNumber, len: u64, file_bytes: u64) -> Vec<Change> {
+        let length = (len < file_bytes).then_some(Change::WalFileLength { file, bytes: len });
+        [Change::WalFileAdded(file)].into_iter().chain(length).collect()
+    }
+
     /// The clean-close mark: ends the edit that closes a shard whose WAL has nothing after group `last`. It
     /// is just a repeated change, so every release can read it. The next edit or open cancels it.
     pub(crate) fn clean_close(last: GroupNumber) -> [Change; 2] {

@@ -1,5 +1,7 @@
 //! The rules that a change must satisfy before it is applied to the manifest.
 
+use thalweg_io::BLOCK;
+
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::manifest::edit::Change;
 use crate::manifest::state::Manifest;
@@ -46,6 +48,10 @@ pub(super) fn check(state: &Manifest, change: &Change) -> Result<(), Conflict> {
     match change {
         Change::WalFileAdded(file) => require(!known(file) && *file < state.next_file, Conflict::File(*file)),
         Change::WalFileRemoved(file) => require(state.wal_files.contains(file), Conflict::File(*file)),
+        Change::WalFileLength { file, bytes } => require(
+            state.wal_files.contains(file) && bytes.is_multiple_of(BLOCK as u64),
+            Conflict::File(*file),
+        ),
         Change::SegmentAdded(meta) => {
             require(!known(&meta.file) && meta.file < state.next_file, Conflict::File(meta.file))
         }

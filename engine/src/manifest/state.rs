@@ -31,6 +31,8 @@ pub struct Manifest {
     pub revision: u64,
     /// Files of the WAL ring.
     pub wal_files: BTreeSet<FileNumber>,
+    /// The least length of each WAL file that is shorter than the full size.
+    pub wal_lengths: BTreeMap<FileNumber, u64>,
     /// The first WAL file still needed.
     pub floor: WalSequence,
     /// The first group of that file; every earlier group was durable.
@@ -64,6 +66,12 @@ impl Manifest {
         GroupNumber(self.floor_group.0.saturating_sub(1)).max(self.durable)
     }
 
+    /// The length that a WAL file must have at least, if full-size files have `file_bytes`.
+    #[must_use]
+    pub fn wal_file_bytes(&self, file: FileNumber, file_bytes: u64) -> u64 {
+        self.wal_lengths.get(&file).map_or(file_bytes, |bytes| file_bytes.min(*bytes))
+    }
+
     /// Applies an edit.
     ///
     /// # Errors
@@ -91,6 +99,7 @@ impl Manifest {
         }
         next.apply_to_replicas(&edit.changes);
         next.apply_to_prefixes(&edit.changes);
+        next.apply_to_wal_lengths(&edit.changes);
         next.revision = edit.revision;
         *self = next;
         Ok(())
@@ -151,8 +160,20 @@ impl Manifest {
             Change::JointResolved(last) => Undo::Atomic(std::mem::replace(&mut self.joint_resolved, *last)),
             Change::Durable(group) => Undo::Durable(std::mem::replace(&mut self.durable, *group)),
             Change::History(new) => Undo::History(std::mem::replace(&mut self.history, new.clone())),
-            // They cannot be refused, and are applied once the whole edit is accepted.
-            Change::Replica(_) | Change::TieredPrefix(..) => Undo::Nothing,
+            // They need no undo, because they are applied once the whole edit is accepted.
+            Change::Replica(_) | Change::TieredPrefix(..) | Change::WalFileLength { .. } => Undo::Nothing,
+        }
+    }
+
+    fn apply_to_wal_lengths(&mut self, changes: &[Change]) {
+        for change in changes {
+            match *change {
+                Change::WalFileRemoved(file) | Change::WalFileLength { file, bytes: 0 } => {
+                    self.wal_lengths.remove(&file);
+                }
+                Change::WalFileLength { file, bytes } => _ = self.wal_lengths.insert(file, bytes),
+                _ => {}
+            }
         }
     }
 
@@ -195,6 +216,8 @@ impl Manifest {
     #[must_use]
     pub fn snapshot(&self) -> Edit {
         let files = self.wal_files.iter().map(|file| Change::WalFileAdded(*file));
+        let lengths = self.wal_lengths.iter().map(|(&file, &bytes)| Change::WalFileLength { file, bytes });
+        let files = files.chain(lengths);
         let segments = self.segments.values().map(|meta| Change::SegmentAdded(meta.clone()));
         let partitions = self.partitions.iter().map(|(partition, meta)| Change::PartitionCreated {
             partition: *partition,
@@ -308,6 +331,7 @@ mod tests {
             Change::NextPartition(PartitionId(4)),
             Change::NextFile(FileNumber(9)),
             Change::WalFileAdded(FileNumber(2)),
+            Change::WalFileLength { file: FileNumber(2), bytes: 8192 },
             Change::Floor { sequence: WalSequence(1), group: GroupNumber(1) },
             created(3),
         ];

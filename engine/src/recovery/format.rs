@@ -4,55 +4,70 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, FileId, Nanos, Op, Reactor};
+use thalweg_io::{AlignedBuf, FileId, Nanos, Op, OpenMode, Reactor};
 
+use crate::config::Config;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, PartitionId, WalSequence};
-use crate::maintain::prepare::{make_file, zero_fill};
+use crate::maintain::prepare::{reserve, zero_fill};
 use crate::manifest::{Change, Edit, Manifest, ManifestError, ManifestFile};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{REQUEST_BYTES_MAX, Scheduler};
+use crate::wal::growth::first_bytes;
 
-/// The number of files in a new WAL ring.
-pub(crate) const WAL_FILES_FIRST: u64 = 2;
 /// The total time that all shards spend zero-filling their new files, µs. That covers the first commits, and
 /// maintenance fills the rest in the background.
 const PREWRITE_US: u64 = 150_000;
 /// The read that measures the device is at most this long.
 const MEASURED_BYTES: u64 = 8 << 20;
+/// From this speed on, the default settings allow the WAL all the files that a steady load uses, bytes/s.
+const AMPLE_SPEED: u64 = 256 << 20;
+/// The most measurements of a file that one request reads whole.
+const TRIALS_MAX: usize = 3;
 const STEP_BYTES: u64 = REQUEST_BYTES_MAX as u64;
 
+/// The number of WAL files in a new shard, and the length of each.
+pub(super) fn first_wal(config: &Config) -> (u64, u64) {
+    if config.keeps_full_wal() { (2, config.file_bytes()) } else { (1, first_bytes(config.file_bytes())) }
+}
+
 /// Makes the files of a new shard. The first shard returns the speed at which a WAL file reads back, bytes/s.
-pub(crate) async fn format(reactor: &Reactor, place: &ShardPlace) -> io::Result<Option<u64>> {
+pub(crate) async fn format(
+    reactor: &Reactor,
+    place: &ShardPlace,
+    config: &Config,
+) -> io::Result<Option<u64>> {
     reactor.run(Op::CreateDir { path: place.dir.clone() }).await?;
     reactor.run(Op::SyncDir { path: PathBuf::new() }).await?;
-    let superblock = &place.superblock;
+    let (superblock, (files, len)) = (&place.superblock, first_wal(config));
     let mut manifest = Manifest::default();
     let mut changes = vec![
-        Change::NextFile(FileNumber(WAL_FILES_FIRST)),
+        Change::NextFile(FileNumber(files)),
         Change::NextPartition(PartitionId(u32::from(place.shard.0))),
         Change::Floor { sequence: WalSequence(1), group: GroupNumber(1) },
     ];
     let scheduler = Scheduler::offline(reactor.clone());
     let (mut speed, mut until) = (None, None);
-    for number in 0..WAL_FILES_FIRST {
+    for number in 0..files {
         let path = file_path(&place.dir, FileNumber(number));
         // A crash while formatting leaves files that nothing refers to.
         match reactor.run(Op::Remove { path: path.clone() }).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let (file, filled) = make_file(&scheduler, path, superblock.wal_file_bytes).await?;
+        // The directory sync of the manifest makes this name durable too.
+        let (file, _) = reactor.open(&path, OpenMode::CreateNew).await?;
         let until = *until.get_or_insert(reactor.now().plus_us(PREWRITE_US / u64::from(superblock.shards)));
         let prepared = async {
-            let filled = prewrite(&scheduler, file, filled..superblock.wal_file_bytes, until).await?;
+            let filled = reserve(&scheduler, file, 0, len).await?;
+            let filled = prewrite(&scheduler, file, filled..len, until).await?;
             if number == 0 && place.shard.0 == 0 {
                 speed = Some(measure_replay(reactor, file, filled.min(MEASURED_BYTES)).await?);
             }
             Ok(())
         };
         prepared.await.and(reactor.run(Op::Close { file }).await)?;
-        changes.push(Change::WalFileAdded(FileNumber(number)));
+        changes.extend(Change::add_wal_file(FileNumber(number), len, superblock.wal_file_bytes));
     }
     let edit = Edit { revision: 1, snapshot: false, changes };
     manifest.apply(&edit).map_err(|conflict| io::Error::other(conflict.to_string()))?;
@@ -85,7 +100,21 @@ async fn prewrite(scheduler: &Scheduler, file: FileId, range: Range<u64>, until:
 }
 
 /// Bytes per second at which recovery would read and check a WAL file.
+///
+/// One stall can spoil a short read, and the result is stored permanently. So a result that would limit the
+/// WAL is measured again.
 async fn measure_replay(reactor: &Reactor, file: FileId, len: u64) -> io::Result<u64> {
+    let mut speed = 0;
+    for _ in 0..if len <= STEP_BYTES { TRIALS_MAX } else { 1 } {
+        speed = speed.max(read_speed(reactor, file, len).await?);
+        if speed >= AMPLE_SPEED {
+            break;
+        }
+    }
+    Ok(speed)
+}
+
+async fn read_speed(reactor: &Reactor, file: FileId, len: u64) -> io::Result<u64> {
     let mut buf = AlignedBuf::zeroed(STEP_BYTES.min(len) as usize);
     let (start, mut at, mut crc) = (reactor.now(), 0, 0);
     while at < len {

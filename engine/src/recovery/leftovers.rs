@@ -19,6 +19,7 @@ use crate::scheduler::{Class, Scheduler};
 use crate::segment::{SegmentReader, check_segment, read_trailer};
 use crate::state::Leftover;
 use crate::wal::file_header::FileHeader;
+use crate::wal::growth::first_bytes;
 
 /// The most bytes of a dropped WAL tail that are copied to quarantine.
 const QUARANTINE_BYTES_MAX: usize = 1 << 20;
@@ -140,10 +141,13 @@ impl Recovering {
             Err(_) => {
                 let first = read(&self.reactor, file, 0, BLOCK.min(len as usize)).await.ok();
                 let is_blank = first.as_ref().is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
+                let file_bytes = self.place.superblock.wal_file_bytes;
                 match first.and_then(|bytes| FileHeader::read(&bytes).ok()) {
                     Some(header) => kind_of(header.directory, header.shard),
                     // A WAL file gets its header with its first commit.
-                    None if is_blank && len == self.place.superblock.wal_file_bytes => Kind::Leftover,
+                    None if is_blank && [file_bytes, first_bytes(file_bytes)].contains(&len) => {
+                        Kind::Leftover
+                    }
                     None => Kind::Unknown,
                 }
             }

@@ -101,14 +101,15 @@ pub(super) async fn check_files(
 ) -> Result<(), RecoverError> {
     let identity = wal_identity(place, manifest);
     for &number in &manifest.wal_files {
+        let listed = manifest.wal_file_bytes(number, identity.file_bytes);
         let check = async |file, len: u64| {
-            let mut is_whole = len >= identity.file_bytes;
+            let mut is_whole = len >= listed;
             if !is_whole && len > 0 && len.is_multiple_of(BLOCK as u64) {
                 // The writer may be promoting the file, so rereads could differ. The update retries instead.
                 let last_block = read(reactor, file, len - BLOCK as u64, BLOCK).await?;
                 is_whole = footer_position(&last_block, len, number, &identity).is_some();
             }
-            Ok((!is_whole).then(|| format!("the file has {len} of {} B", identity.file_bytes)))
+            Ok((!is_whole).then(|| format!("the file has {len} of {listed} B")))
         };
         let checked = with_file(reactor, place, number, check).await?;
         if let Some(reason) = checked.unwrap_or_else(|| Some("the file is missing".to_owned())) {

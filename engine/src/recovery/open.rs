@@ -14,7 +14,7 @@ use crate::files::names::file_number;
 use crate::ids::{GroupNumber, ShardId};
 use crate::manifest::{generation_of, is_full};
 use crate::planted::{Planted, planted};
-use crate::recovery::format::{WAL_FILES_FIRST, format};
+use crate::recovery::format::{first_wal, format};
 use crate::recovery::leftovers::is_temporary;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
@@ -78,7 +78,7 @@ pub enum OpenError {
         found: u64,
     },
     /// There is not enough disk space for a new directory. The files created so far were removed.
-    #[error("{path}: no space left: a new directory needs {needed} B (2 * shards * wal.file_bytes)")]
+    #[error("{path}: no space left: a new directory needs {needed} B for its WAL files")]
     NoSpace {
         /// The directory.
         path: PathBuf,
@@ -189,7 +189,8 @@ pub(crate) async fn superblock(reactor: &Reactor, config: &Config) -> Result<Sup
             // Only the marker file and empty folders remain, so the next attempt starts over.
             remove_files(reactor, config).await.map_err(io)?;
             let shards = u64::from(config.shards.unwrap_or(1));
-            let needed = shards * WAL_FILES_FIRST * config.file_bytes();
+            let (files, len) = first_wal(config);
+            let needed = shards * files * len;
             Err(OpenError::NoSpace { path: root.clone(), needed, source })
         }
         Err(source) => Err(io(source)),
@@ -232,7 +233,7 @@ async fn make(reactor: &Reactor, config: &Config) -> io::Result<Superblock> {
     for shard in 0..made.shards {
         let place = ShardPlace::new(ShardId(shard), made);
         remove_manifests(reactor, &place.dir).await?;
-        let speed = format(reactor, &place).await?;
+        let speed = format(reactor, &place, config).await?;
         made.replay_speed = speed.unwrap_or(made.replay_speed);
     }
     superblock::write(reactor, &made, config.format_version).await?;
@@ -334,8 +335,12 @@ mod tests {
         let disk = SimDisk::new(1);
         let empty = disk.free_bytes();
         disk.set_capacity(6 << 20);
-        let error = OwnedShard::open_on(disk.backend(), config(4 << 20), None).err().unwrap();
+        let full = Config { full_wal: true, ..config(4 << 20) };
+        let error = OwnedShard::open_on(disk.backend(), full, None).err().unwrap();
         assert!(matches!(error, OpenError::NoSpace { needed, .. } if needed == 8 << 20), "{error}");
+        disk.set_capacity(256 << 10);
+        let error = OwnedShard::open_on(disk.backend(), config(32 << 20), None).err().unwrap();
+        assert!(matches!(error, OpenError::NoSpace { needed, .. } if needed == 512 << 10), "{error}");
         disk.set_capacity(1 << 40);
         assert!(empty - disk.free_bytes() < 1 << 20, "files were left");
         OwnedShard::open_on(disk.backend(), config(4 << 20), None).unwrap();

@@ -32,9 +32,11 @@ use crate::state::{Core, State, StateCell};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
+use crate::wal::growth::Sizing;
 use crate::wal::lease::Leases;
 use crate::wal::life::{WalIdentity, strays};
 use crate::wal::scan::{FoundGroup, Scan, WalFiles, scan, scan_closed};
+use crate::wire::SHORT_WAL_VERSION;
 
 /// Bounds on the files a ring may grow to.
 const WAL_FILES_RANGE: (u64, u64) = (3, 64);
@@ -132,7 +134,7 @@ async fn scan_wal(
     let (identity, durable) = (wal_identity(place, manifest), manifest.durable_group());
     let listed = Vec::from_iter(manifest.wal_files.iter().copied());
     let strays = strays(reactor, dir, |file| manifest.knows(file)).await?;
-    let files = WalFiles { dir, listed: &listed, strays: &strays, mode };
+    let files = WalFiles { dir, listed: &listed, manifest, strays: &strays, mode };
     if loaded.is_closed && strays.is_empty() {
         let mut cache = TailCache::new(region.clone());
         let scanned = scan_closed(reactor, files, &identity, durable, &mut fill(&mut cache)).await?;
@@ -322,6 +324,8 @@ impl Recovering {
         self.remove_unfinished(&entries).await.map_err(io)?;
         let version = self.upgrade().await.map_err(io)?;
         mailbox.raise_format_version(version);
+        let is_full = self.config.keeps_full_wal() || version < SHORT_WAL_VERSION;
+        state.wal.sizing = if is_full { Sizing::Full } else { Sizing::ByLoad };
         let began = self.reactor.now();
         let manifest_file = self.resume_manifest(version, state.wal.next_group).await?;
         // That took two syncs with changes of metadata, each of which costs about two commits.
@@ -338,13 +342,11 @@ impl Recovering {
         self.find_unwritten(&mut state.wal);
         let marked = self.scan.groups.last().is_none_or(|group| group.header.is_marker());
         let fresh = self.decision == Decision::Cut { fresh_file: true };
-        if fresh && let Some(active) = state.wal.active.take() {
-            state.wal.full.push_back(active);
+        if fresh && !(cut.is_none() && self.clear_tail(&state.wal).await.map_err(io)?) {
+            state.wal.full.extend(state.wal.active.take());
         }
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
-        if core.state().wal.active.is_none() {
-            start_file(&core).await?;
-        }
+        start_file(&core).await?;
         let truncation = match cut {
             Some(_) => Truncation::AtomicAppend,
             None if fresh || report.dropped.is_some() => Truncation::TornWrite,
@@ -452,8 +454,13 @@ pub(crate) fn new_core(
     }
 }
 
-/// Gives the shard an active WAL file, making one if no spare is left.
+/// Continues in the active WAL file, or starts one. Makes a file if no spare is left.
 async fn start_file(core: &Rc<Core>) -> Result<(), RecoverError> {
+    let position = core.state().wal.active.as_ref().map(|active| active.position);
+    if let Some(position) = position {
+        core.state_mut().wal.growth.start = position;
+        return Ok(());
+    }
     if core.state().wal.spares.is_empty() {
         let prepared = prepare_spare(core).await;
         if let Err(error) = prepared {

@@ -11,6 +11,7 @@ use crate::maintain::prepare::zero_fill;
 use crate::manifest::is_full;
 use crate::recovery::recover::Recovering;
 use crate::scheduler::Scheduler;
+use crate::wal::growth::{Sizing, first_bytes};
 use crate::wal::life::Life;
 use crate::wal::ring::WalRing;
 
@@ -22,12 +23,18 @@ impl Recovering {
             let found = self.scan.files.iter().find(|found| found.number == spare.number);
             // Until a cut is recorded, the groups after it must stay intact, even in an extended file.
             let found = found.filter(|found| !matches!(found.life, Life::Live(_)));
-            if let Some(found) = found.filter(|found| found.len != wal.file_bytes) {
-                let from = found.len.min(wal.file_bytes) / BLOCK as u64 * BLOCK as u64;
-                zero_fill(&scheduler, spare.id, from, wal.file_bytes).await?;
-                self.reactor.run(Op::Truncate { file: spare.id, len: wal.file_bytes }).await?;
+            if let Some(found) = found.filter(|found| found.len != spare.len) {
+                let from = found.len.min(spare.len) / BLOCK as u64 * BLOCK as u64;
+                zero_fill(&scheduler, spare.id, from, spare.len).await?;
+                self.reactor.run(Op::Truncate { file: spare.id, len: spare.len }).await?;
                 self.reactor.run(Op::Sync { file: spare.id }).await?;
             }
+        }
+        if let Some(active) = wal.short_file()
+            && self.scan.files.iter().any(|found| found.number == active.number && found.len > active.len)
+        {
+            // A crash has interrupted its growth or its shrinking. The excess only wastes space.
+            let _ = self.reactor.run(Op::Truncate { file: active.id, len: active.len }).await;
         }
         // Fill only after the last group: a failed write could corrupt acknowledged records.
         let used = wal.active.iter().chain(&wal.full).filter(|file| !file.is_resized);
@@ -49,6 +56,23 @@ impl Recovering {
         Ok(())
     }
 
+    /// Erases the groups that follow a torn one, if the disk may lack the space for a fresh file. Returns
+    /// whether it did, so that trims and deletions can go on in the same file. None of those groups proves an
+    /// erased one durable, so a crash meanwhile leads to the same cut.
+    pub(super) async fn clear_tail(&self, wal: &WalRing) -> io::Result<bool> {
+        let free_bytes = self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
+        let is_last = wal.spares.is_empty() && free_bytes < 2 * first_bytes(wal.file_bytes);
+        // A WAL that keeps its full size has had a spare, unless its own appends filled the disk.
+        let is_last = is_last && (wal.sizing != Sizing::Full || wal.short_file().is_some());
+        let file = wal.active.as_ref().filter(|file| is_last && file.number == self.scan.tail.file);
+        let Some(file) = file else { return Ok(false) };
+        match zero_fill(&Scheduler::offline(self.reactor.clone()), file.id, file.position, file.len).await {
+            Err(error) if is_full(&error) => return Ok(false),
+            filled => filled?,
+        }
+        self.reactor.run(Op::Sync { file: file.id }).await.map(|()| true)
+    }
+
     /// Records which WAL blocks are allocated but unwritten, so that they can be zero-filled or avoided.
     pub(super) fn find_unwritten(&self, wal: &mut WalRing) {
         let written =
@@ -56,10 +80,10 @@ impl Recovering {
         // The other spares may hold groups after a cut, which must stay intact.
         let is_free = |number| self.scan.files.iter().any(|it| it.number == number && it.life == Life::Spare);
         for spare in wal.spares.iter_mut().filter(|spare| is_free(spare.number)) {
-            spare.filled_to = written(spare.id);
+            spare.filled_to = written(spare.id).min(spare.len);
         }
         for file in wal.full.iter_mut().chain(&mut wal.active) {
-            file.filled_to = written(file.id);
+            file.filled_to = written(file.id).min(file.len);
         }
     }
 

@@ -162,36 +162,33 @@ impl Found<'_> {
             if !self.loaded.manifest.wal_files.contains(&found.number) {
                 continue; // a torn write to a file that has left the ring since
             }
-            let whole = found.len >= state.wal.file_bytes;
+            let (whole, listed) = (found.len >= found.listed_len, found.listed_len);
             let header = match &found.life {
                 // The whole file lies after a cut, made now or by an earlier recovery, so it is free. In the
                 // latter case, it starts at a later group than the next file does.
                 Life::Live(_) if whole && !ends.contains_key(&index) && (self.cut || index < last_live) => {
-                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id));
+                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id, listed));
                     continue;
                 }
                 Life::Live(header) => *header,
                 // A headerless file is a generation whose first write was torn, so it is free too.
                 Life::Headless(_) | Life::Spare => {
-                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id));
+                    state.wal.spares.push_back(SpareFile::filled(found.number, found.id, listed));
                     continue;
                 }
             };
             let (position, since_ms) = ends.get(&index).copied().unwrap_or((BLOCK as u64, header.started_ms));
-            let file =
-                WalFile { position, since_ms, ..WalFile::found(found.number, found.id, &header, found.len) };
+            // A crash while a short file grows or shrinks leaves unused bytes after its listed length.
+            let is_short = listed < state.wal.file_bytes && position <= listed && found.footer.is_none();
+            let len = if is_short { found.len.min(listed) } else { found.len };
+            let file = WalFile::found(found.number, found.id, &header, len);
+            let file = WalFile { position, since_ms, is_resized: len != listed, ..file };
             if let Some(before) = state.wal.active.replace(file) {
                 state.wal.full.push_back(before);
             }
         }
         // A file that was extended or truncated can't remain the active one.
-        if state.wal.active.as_ref().is_some_and(|active| {
-            self.scan
-                .files
-                .iter()
-                .any(|found| found.number == active.number && found.len != state.wal.file_bytes)
-        }) && let Some(active) = state.wal.active.take()
-        {
+        if let Some(active) = state.wal.active.take_if(|active| active.is_resized) {
             state.wal.full.push_back(active);
         }
     }
@@ -202,6 +199,8 @@ fn empty_ring(place: &ShardPlace, manifest: &Manifest) -> WalRing {
         shard: place.shard,
         directory: place.superblock.directory,
         file_bytes: place.superblock.wal_file_bytes,
+        sizing: Default::default(),
+        growth: Default::default(),
         active: None,
         full: VecDeque::new(),
         spares: VecDeque::new(),

@@ -5,12 +5,14 @@
 //! 2. Tiered storage, if there is any, uploads them. The background tasks go on meanwhile.
 //! 3. It lets those tasks finish the work that is due, until the timeout. A task that fails or lacks space
 //!    goes to sleep like one without work, and so delays nothing.
-//! 4. It stops the tasks, and records where the log ends.
+//! 4. It stops the tasks, gives back the WAL space that a small log does not need, and records where the
+//!    log ends.
 
 use thalweg_io::Nanos;
 
 use crate::ids::GroupNumber;
 use crate::mailbox::closing::{CLOSE_WORK_TIME, Phase};
+use crate::maintain::shrink::plan_shrinking;
 use crate::maintain::watch::check_before_close;
 use crate::planted::{Planted, planted};
 use crate::shard::turn::{Lifecycle, Shard};
@@ -38,6 +40,9 @@ impl Shard {
         // Queued requests may still need a WAL file, which maintenance prepares.
         if !self.is_quiet() && !planted(Planted::ClosedWhileWriting) {
             return false;
+        }
+        if self.lifecycle == Lifecycle::Writable {
+            plan_shrinking(&self.core);
         }
         if self.core.state().ending.is_out_of_time {
             self.stop_maintenance();

@@ -14,6 +14,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::prepare::{PrepareError, PrepareReply};
 use crate::maintain::full_ring::{advance_ring, require_ring_space, ring_files};
 use crate::state::Core;
+use crate::wal::growth::Sizing;
 
 /// How often the task looks at the ring, µs.
 const RECHECK_US: u64 = 5000;
@@ -33,7 +34,10 @@ pub(super) fn start_preparing(core: &Rc<Core>, reply: Arc<PrepareReply>) {
         return reply.respond(Ok(()));
     }
     let is_first = core.state().preparation.replies.is_empty();
+    // First, because the space that a full-size WAL keeps free is larger.
+    let sizing = std::mem::replace(&mut core.state_mut().wal.sizing, Sizing::Full);
     if is_first && let Err(error) = require_memory(core).and_then(|()| require_ring_space(core)) {
+        core.state_mut().wal.sizing = sizing;
         return reply.respond(Err(error));
     }
     core.state_mut().preparation.replies.push(reply);

@@ -22,7 +22,7 @@ pub(crate) struct WalIdentity {
     pub shard: ShardId,
     /// Identity of the data directory.
     pub directory: u128,
-    /// Length of a WAL file.
+    /// Length of a full-size WAL file.
     pub file_bytes: u64,
     /// The first WAL file that is still needed.
     pub floor: WalSequence,
@@ -56,12 +56,14 @@ pub(crate) struct FoundFile {
     pub id: FileId,
     /// The file's length in bytes.
     pub len: u64,
+    /// The length that the manifest requires. A crash while the length changes leaves a longer file.
+    pub listed_len: u64,
     /// Whether the file is spare or in use.
     pub life: Life,
     /// Where a segment's footer starts, if the file ends with one: it was being promoted.
     pub footer: Option<u64>,
-    /// Why the file may have lost data: it is shorter than when it was created, or it has no valid header and
-    /// can't be read.
+    /// Why the file may have lost data: it is shorter than the manifest requires, or it has no valid header
+    /// and can't be read.
     pub flaw: Option<String>,
 }
 
@@ -182,7 +184,7 @@ pub(super) async fn read_footer_position(
     number: FileNumber,
     identity: &WalIdentity,
 ) -> io::Result<Option<u64>> {
-    if len == identity.file_bytes || len < BLOCK as u64 || !len.is_multiple_of(BLOCK as u64) {
+    if len < BLOCK as u64 || !len.is_multiple_of(BLOCK as u64) {
         return Ok(None);
     }
     let bytes = match read_settled(reactor, id, len - BLOCK as u64, BLOCK).await {

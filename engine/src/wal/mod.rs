@@ -1,10 +1,11 @@
-//! The write-ahead log of one shard: a small ring of fixed-size, zero-filled, recycled files that hold commit
-//! groups in order of arrival. It makes commits cheap, and holds only recent records.
+//! The write-ahead log of one shard: a small ring of zero-filled, recycled files that hold commit groups in
+//! order of arrival. It makes commits cheap, and holds only recent records. A small log has one short file.
 
 pub(crate) mod control;
 pub(crate) mod decide;
 pub(crate) mod file_header;
 pub(crate) mod group;
+pub(crate) mod growth;
 pub(crate) mod lease;
 pub(crate) mod life;
 pub(crate) mod replica;

@@ -8,6 +8,7 @@ use crate::ids::{FileNumber, GroupNumber, PartitionId, ShardId, WalPosition, Wal
 use crate::planted::{Planted, planted};
 use crate::record::is_ahead;
 use crate::wal::file_header::FileHeader;
+use crate::wal::growth::{Growth, Sizing};
 
 /// A device that spends over one part in this many of its time on large groups is too busy to copy them too.
 const BUSY_ONE_IN: u64 = 3;
@@ -23,14 +24,16 @@ pub(crate) fn stride(file_bytes: u64) -> u64 {
 pub(crate) struct SpareFile {
     pub number: FileNumber,
     pub id: FileId,
+    /// The bytes available for groups.
+    pub len: u64,
     /// The file's blocks are written up to this byte. Later ones are allocated but unwritten.
     pub filled_to: u64,
 }
 
 impl SpareFile {
     /// A file whose blocks are all written.
-    pub(crate) fn filled(number: FileNumber, id: FileId) -> SpareFile {
-        SpareFile { number, id, filled_to: u64::MAX }
+    pub(crate) fn filled(number: FileNumber, id: FileId, len: u64) -> SpareFile {
+        SpareFile { number, id, len, filled_to: len }
     }
 }
 
@@ -54,7 +57,8 @@ pub(crate) struct WalFile {
     pub first_group: GroupNumber,
     /// The next byte to write, a multiple of 4,096.
     pub position: u64,
-    /// The bytes available for groups: more than usual if the file was extended for a large group.
+    /// The bytes available for groups: fewer than usual in a short file, and more if the file was extended
+    /// for a large group.
     pub len: u64,
     /// As [`SpareFile::filled_to`], when it became the active file.
     pub filled_to: u64,
@@ -75,7 +79,7 @@ pub(crate) struct WalFile {
     pub large_writes_ns: u64,
     /// Whether large groups kept the device busy while it was the active file.
     pub was_busy: bool,
-    /// Whether the file was extended, or its end was cut off to promote it.
+    /// Whether the file was extended for a large group, or its end was cut off to promote it.
     pub is_resized: bool,
     /// Whether the file holds batches that a truncation removed.
     pub has_truncated: bool,
@@ -131,7 +135,10 @@ impl WalFile {
 pub(crate) struct WalRing {
     pub shard: ShardId,
     pub directory: u128,
+    /// The length of a full-size file.
     pub file_bytes: u64,
+    pub sizing: Sizing,
+    pub growth: Growth,
     pub active: Option<WalFile>,
     pub full: VecDeque<WalFile>,
     pub spares: VecDeque<SpareFile>,
@@ -155,7 +162,7 @@ impl WalRing {
 
     /// Whether a group of up to `len` bytes fits in the active file, with a block left for an idle marker.
     pub(crate) fn fits(&self, len: u64) -> bool {
-        let room = |active: &WalFile| active.position + len + BLOCK as u64 <= self.file_bytes;
+        let room = |active: &WalFile| active.position + len + BLOCK as u64 <= self.end();
         self.active.as_ref().is_some_and(|active| room(active) || planted(Planted::WalFileOverfilled))
     }
 
@@ -194,9 +201,13 @@ impl WalRing {
     }
 
     /// Makes a spare file the active one, in a new generation, and queues the old active file for sealing.
-    /// Returns false if no spare is ready.
+    /// Returns false if no spare is ready, or the active file is growing.
     pub(crate) fn roll(&mut self, salt: u64, now_ms: i64) -> bool {
+        if self.growth.is_running {
+            return false;
+        }
         let Some(spare) = self.take_spare() else { return false };
+        self.growth = Growth::default();
         if let Some(mut active) = self.active.take() {
             let active_ms = u64::try_from(now_ms.saturating_sub(active.since_ms)).unwrap_or(0);
             active.was_busy = active.large_writes_ns > active_ms.saturating_mul(1_000_000) / BUSY_ONE_IN;
@@ -209,7 +220,7 @@ impl WalRing {
             salt,
             first_group: self.next_group,
             position: 0,
-            len: self.file_bytes,
+            len: spare.len,
             filled_to: spare.filled_to,
             touched: Vec::new(),
             created: Vec::new(),

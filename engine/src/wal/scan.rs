@@ -8,6 +8,7 @@ use thalweg_io::{BLOCK, Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, WalPosition, WalSequence};
+use crate::manifest::Manifest;
 use crate::planted::{Planted, planted};
 use crate::record::BatchKind;
 use crate::segment::is_host_fault;
@@ -88,6 +89,8 @@ pub(crate) struct WalFiles<'a> {
     pub dir: &'a Path,
     /// The files of the ring.
     pub listed: &'a [FileNumber],
+    /// Has the lengths of those files.
+    pub manifest: &'a Manifest,
     /// Files that the manifest does not list. Any live WAL files among them are read too, because they may
     /// prove that a group was durable.
     pub strays: &'a [FileNumber],
@@ -208,7 +211,7 @@ async fn close_all(reactor: &Reactor, files: &[FoundFile]) {
 /// Opens the files of the ring. Returns the live ones in order of use, followed by the spares.
 async fn find_files(
     reactor: &Reactor,
-    WalFiles { dir, listed, strays, mode }: WalFiles<'_>,
+    WalFiles { dir, listed, manifest, strays, mode }: WalFiles<'_>,
     identity: &WalIdentity,
     reach: Reach,
 ) -> io::Result<Vec<FoundFile>> {
@@ -226,7 +229,11 @@ async fn find_files(
             reactor.run(Op::Sync { file: id }).await.map_err(named)?;
         }
         let life = read_life(reactor, id, len, identity, reach).await;
-        let footer = read_footer_position(reactor, id, len, number, identity).await;
+        let listed_len = manifest.wal_file_bytes(number, identity.file_bytes);
+        let footer = match len == listed_len {
+            true => Ok(None),
+            false => read_footer_position(reactor, id, len, number, identity).await,
+        };
         let ((life, unreadable), footer) = match (life, footer) {
             (Ok(life), Ok(footer)) => (life, footer),
             (Err(error), _) | (_, Err(error)) => {
@@ -239,9 +246,11 @@ async fn find_files(
             reactor.run(Op::Close { file: id }).await.map_err(named)?;
             continue;
         }
-        let short = len < identity.file_bytes && footer.is_none() && !planted(Planted::ShortFileIgnored);
-        let short = short.then(|| format!("the file has {len} of {} B", identity.file_bytes));
-        found.push(FoundFile { number, id, len, life, footer, flaw: short.or(unreadable) });
+        // Nothing says how long a stray file should be.
+        let short = len < listed_len && footer.is_none() && !strays.contains(&number);
+        let short = short && !planted(Planted::ShortFileIgnored);
+        let short = short.then(|| format!("the file has {len} of {listed_len} B"));
+        found.push(FoundFile { number, id, len, listed_len, life, footer, flaw: short.or(unreadable) });
     }
     found.sort_by_key(|file: &FoundFile| file.life.header().map_or(u64::MAX, |header| header.sequence.0));
     Ok(found)

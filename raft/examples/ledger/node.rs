@@ -29,7 +29,7 @@ pub(crate) async fn run(name: Name) -> Outcome {
     };
     let (config, machine) = (Arc::new(config.validate()?), Machine::new(&dir));
 
-    let engine = thalweg::Engine::open(thalweg::Config::small(dir.join("log")))?;
+    let engine = thalweg::Engine::open(thalweg::Config::new(dir.join("log")))?;
     let log_store = LogStore::<Types>::new(RaftStore::open(engine.log())?.group(0)?);
     let raft = Raft::new(name, config, Network, log_store, machine.clone()).await?;
 

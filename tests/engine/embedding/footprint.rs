@@ -1,6 +1,7 @@
 //! A small log takes little memory and, while idle, one thread, and opens without reading its unused space.
 
 use thalweg::config::CommitSetting;
+use thalweg::internal::with_full_wal;
 use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
 use thalweg_io::isolation::ran_in_child;
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on};
@@ -77,7 +78,7 @@ fn only_a_clean_close_spares_the_next_open_the_unused_parts_of_the_wal() {
     block_on(async {
         let mut config = Config::small("data");
         config.wal.file_bytes = 4 * MIB;
-        let mut host = Sim::new(config, 1);
+        let mut host = Sim::new(with_full_wal(config), 1);
         host.open().await;
         host.create("events").await;
         // The last life writes nothing, and its crash must still lead to a whole scan.

@@ -11,6 +11,7 @@ mod lookups;
 mod preparing;
 mod processes;
 mod programs;
+mod resizing;
 mod restarts;
 mod shared;
 mod views;

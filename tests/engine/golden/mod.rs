@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use thalweg::config::BackendSetting;
+use thalweg::detail::{FileNumber, ShardId};
 use thalweg::internal::inspect::{Dumped, dump, verify};
+use thalweg::internal::manifest::{Change, Edit, encode_edit};
 use thalweg::internal::record::BatchKind;
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_tests::{not_run, specimen};
@@ -26,6 +28,15 @@ fn place(name: &str) -> PathBuf {
 fn golden(name: &str) -> Vec<u8> {
     let path = place(name);
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// A manifest with a short WAL file, and one that has grown to the full size.
+fn manifest_of_lengths() -> Vec<u8> {
+    let length = |file, bytes| Change::WalFileLength { file: FileNumber(file), bytes };
+    let edit = Edit { revision: 1, snapshot: true, changes: vec![length(3, 512 << 10), length(4, 0)] };
+    let (mut bytes, _) = encode_edit(&edit, ShardId(0), 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff, 0);
+    bytes.resize(thalweg_io::BLOCK, 0);
+    bytes
 }
 
 /// Every golden file with the bytes it should have.
@@ -42,7 +53,10 @@ fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
     ]);
     let third = specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes));
     let first = first.chain(specimen::tiered_trim().map(|(name, bytes)| (format!("{name}_v4.bin"), bytes)));
-    first.chain(third).chain([("manifest_statement_v4.bin".to_owned(), specimen::manifest_of_statements())])
+    first.chain(third).chain([
+        ("manifest_statement_v4.bin".to_owned(), specimen::manifest_of_statements()),
+        ("manifest_lengths_v4.bin".to_owned(), manifest_of_lengths()),
+    ])
 }
 
 /// The lines of `expected.txt` about one file.

@@ -359,12 +359,14 @@ impl Lines {
             Change::TombstonesDropped { partition, .. } => {
                 one("tombstones_dropped", "partition", u64::from(partition.0))
             }
+            Change::WalFileLength { file, .. } => one("wal_file_length", "file", file.0),
             Change::TieredPrefix(partition, _) => one("tiered_prefix", "partition", u64::from(partition.0)),
             Change::Replica(_) => unreachable!("`replicas_v2` has those, and its own test"),
             Change::History(history) => one("history", "count", history.openings().len() as u64),
         };
         match change {
             Change::TieredPrefix(_, prefix) => said.extend(prefix_fields(prefix)),
+            Change::WalFileLength { bytes, .. } => said.push(("bytes", bytes.to_string())),
             Change::Floor { group, .. } => said.push(("group", group.to_string())),
             Change::TombstonesDropped { end, .. } => said.push(("end", end.to_string())),
             Change::History(history) => {

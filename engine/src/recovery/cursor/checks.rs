@@ -65,6 +65,9 @@ impl Cursor {
             while at < place.superblock.wal_file_bytes && !is_proven {
                 let bytes = read_at(reactor, place, number, at, READ_BYTES_MAX).await?;
                 is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
+                if bytes.len() < READ_BYTES_MAX {
+                    break;
+                }
                 at += READ_BYTES_MAX as u64;
             }
         }

@@ -38,6 +38,9 @@ pub(crate) struct Seen {
     pub(crate) records: u64,
     pub(crate) wal_bytes_max: u64,
     pub(crate) open_us_max: u64,
+    /// Runs that left the WAL longer than the previous close had, and closes that shortened it.
+    pub(crate) grown: u64,
+    pub(crate) shrunk: u64,
 }
 
 /// What became of an owner that lacked something.
@@ -53,6 +56,8 @@ pub(crate) enum Outcome {
 pub(crate) struct Cycles<'a> {
     pub(crate) backend: &'a str,
     pub(crate) seen: Seen,
+    /// In place of the owner's own `wal.file_bytes`.
+    pub(crate) wal_file_bytes: Option<u64>,
     directory: Directory,
     ledger: Ledger,
     dice: SimRandom,
@@ -70,13 +75,15 @@ impl<'a> Cycles<'a> {
     pub(crate) fn within(directory: Directory, backend: &'a str, seed: u64) -> Cycles<'a> {
         let dice = SimRandom::new(seed, "when it is killed");
         let (ledger, seen, dropped) = Default::default();
-        Cycles { backend, seen, directory, ledger, dice, life: 0, dropped }
+        Cycles { backend, seen, wal_file_bytes: None, directory, ledger, dice, life: 0, dropped }
     }
 
     /// An owner in the present life.
     pub(crate) fn start(&self, role: Role) -> Owner {
         let owner = owner(role, &self.directory.path(), self.backend, self.life);
-        Owner::start(within(&[] as &[&str], &owner))
+        let mut command = within(&[] as &[&str], &owner);
+        command.envs(self.wal_file_bytes.map(|bytes| ("WAL_FILE_BYTES", bytes.to_string())));
+        Owner::start(command)
     }
 
     /// An owner in a new life, below `programs`.
@@ -137,6 +144,27 @@ impl<'a> Cycles<'a> {
             self.seen.kills_while_opening += 1;
         }
         self.ledger.hear(&dead.said())?;
+        self.check()
+    }
+
+    /// Kills an owner that keeps closing and opening the log: during a close, or during the next run, in
+    /// which the WAL grows again.
+    pub(crate) fn restarting_cycle(&mut self) -> Result<(), String> {
+        self.life += 1;
+        let mut owner = self.start(Role::Restart);
+        let last = if self.life.is_multiple_of(2) { "closing" } else { "acked" };
+        if !["closed", "closing", "closed", last].iter().all(|word| owner.until(word).is_some()) {
+            let (said, status, complaint) = owner.end();
+            return Err(format!("it ended by itself, {status}, {said:?}: {complaint}"));
+        }
+        sleep(Duration::from_micros(self.dice.below(5_000)));
+        let said = owner.kill().said();
+        self.seen.kills += 1;
+        let lengths = said.iter().filter_map(|line| line.strip_prefix("clos")?.split_once(' '));
+        let lengths = Vec::from_iter(lengths.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()));
+        self.seen.grown += lengths.windows(2).filter(|pair| pair[1] > pair[0]).count() as u64;
+        self.seen.shrunk += lengths.windows(2).filter(|pair| pair[1] < pair[0]).count() as u64;
+        self.ledger.hear(&said)?;
         self.check()
     }
 

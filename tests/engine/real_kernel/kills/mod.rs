@@ -41,6 +41,19 @@ fn killed(backend: &str, method: &str) {
         seen.open_us_max / 1000
     );
     assert!(seen.records > 0 && seen.kills_while_opening > 0, "{seen:?}: nothing was put to the test");
+    killed_while_resizing(backend, seed, cycles.div_ceil(4));
+}
+
+/// Each round has a new log, because only a small one shrinks at a close.
+fn killed_while_resizing(backend: &str, seed: u64, rounds: u64) {
+    for round in 0..rounds {
+        let mut log = Cycles::new(backend, seed + round);
+        log.wal_file_bytes = Some(16 << 20);
+        for _ in 0..2 {
+            log.restarting_cycle().unwrap_or_else(|why| panic!("THALWEG_SEED={seed}, round {round}: {why}"));
+        }
+        assert!(log.seen.grown > 0 && log.seen.shrunk > 0, "{:?}", log.seen);
+    }
 }
 
 fn counted(seen: &Seen) -> [(&'static str, u64); 6] {

@@ -1,4 +1,4 @@
-//! The process that is killed: `kills-owner append|starve|look DIR BACKEND LIFE`. Opens the data directory
+//! The process that is killed: `kills-owner ROLE DIR BACKEND LIFE`. Opens the data directory
 //! and says what it does, one line each, so that what it said before it died is known:
 //!
 //! | line                       | means                                                             |
@@ -14,6 +14,8 @@
 //! | `acked P OFFSET`           | all below OFFSET are acknowledged                                 |
 //! | `trim P OFFSET`            | it is going to ask for this trim                                  |
 //! | `trimmed P OFFSET`         | that is acknowledged                                              |
+//! | `closing BYTES`            | it is going to close the log, whose longest file has BYTES        |
+//! | `closed BYTES`             | it has done so, and will open the log again                       |
 //! | `wrong WORDS`              | the log is not as it should be                                    |
 //! | `done`                     | a `look` is over; it waits to be killed                           |
 
@@ -44,6 +46,8 @@ const SHARDS: u16 = 2;
 const PARTITIONS: u32 = 12;
 /// Appends in flight.
 const IN_FLIGHT_MAX: usize = 96;
+/// The role `restart` sends so many bursts before each close, which is enough for its WAL to grow.
+const BURSTS_PER_RUN: u32 = 4;
 /// One partition in so many has an appender. Each life chooses others.
 const APPENDER_ONE_IN: u32 = 4;
 /// Small enough that an appender sometimes waits for room.
@@ -68,13 +72,16 @@ fn main() -> ExitCode {
 fn run() -> Done<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [role, dir, backend, life] = &args[..] else {
-        return Err("usage: kills-owner append|starve|look DIR BACKEND LIFE".into());
+        return Err("usage: kills-owner append|starve|restart|look DIR BACKEND LIFE".into());
     };
     say(&format!("pid {}\n", std::process::id()))?;
     let mut config = thalweg_tests::small();
     config.data_dir = dir.into();
     config.shards = Some(SHARDS);
     config.wal.recovery_target_ms = 100;
+    if let Ok(bytes) = std::env::var("WAL_FILE_BYTES") {
+        config.wal.file_bytes = bytes.parse()?;
+    }
     config.threads.backend = match &backend[..] {
         "auto" => BackendSetting::Auto,
         "uring" => BackendSetting::Uring,
@@ -97,7 +104,36 @@ fn run() -> Done<()> {
         std::io::stdin().read_to_end(&mut Vec::new())?;
         return Ok(());
     }
+    if role == "restart" {
+        return restart(engine, &config, life.parse()?);
+    }
     Appending::start(&engine, life.parse()?, role == "starve")?.go_on()
+}
+
+/// Appends a little, closes the log and opens it again, until it is killed.
+fn restart(mut engine: Engine, config: &Config, life: u32) -> Done<()> {
+    let longest_file = || -> Done<u64> {
+        let entries = std::fs::read_dir(config.data_dir.join("shard-0"))?;
+        Ok(entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).max().unwrap_or(0))
+    };
+    loop {
+        let mut appending = Appending::start(&engine, life, false)?;
+        for _ in 0..BURSTS_PER_RUN {
+            (0..IN_FLIGHT_MAX).try_for_each(|_| appending.send())?;
+            let mut acked = BTreeMap::new();
+            appending.flying.drain(..).try_for_each(|flying| flying.land(&mut acked))?;
+            say_acked(&acked)?;
+        }
+        drop(appending);
+        say(&format!("closing {}\n", longest_file()?))?;
+        engine.close()?;
+        say(&format!("closed {}\n", longest_file()?))?;
+        engine = Engine::open(config.clone())?;
+    }
+}
+
+fn say_acked(acked: &BTreeMap<u32, u64>) -> std::io::Result<()> {
+    say(&acked.iter().map(|(id, end)| format!("acked {id} {end}\n")).collect::<String>())
 }
 
 /// In one write, which a pipe takes whole.
@@ -284,7 +320,7 @@ impl<'a> Appending<'a> {
                     break;
                 }
             }
-            say(&acked.iter().map(|(id, end)| format!("acked {id} {end}\n")).collect::<String>())?;
+            say_acked(&acked)?;
         }
     }
 

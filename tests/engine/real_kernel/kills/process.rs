@@ -18,6 +18,8 @@ pub(crate) enum Role {
     Append,
     /// The same where appends may be refused: it ends at the first that is.
     Starve,
+    /// Appends, closes the log and opens it again, until it is killed.
+    Restart,
     /// Says what there is and waits to be killed.
     Look,
 }
@@ -27,6 +29,7 @@ pub(crate) fn owner(role: Role, dir: &Path, backend: &str, life: u32) -> Vec<Str
     let role = match role {
         Role::Append => "append",
         Role::Starve => "starve",
+        Role::Restart => "restart",
         Role::Look => "look",
     };
     let dir = dir.to_str().expect("a path that is text");

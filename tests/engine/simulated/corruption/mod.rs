@@ -4,3 +4,4 @@
 pub(crate) mod damage;
 mod flips;
 mod repair;
+pub(crate) mod resizing;

@@ -5,5 +5,6 @@ mod every_operation;
 pub(crate) mod oversized;
 mod points;
 mod replicas;
+pub(crate) mod resizing;
 mod torn;
 pub(crate) mod world;

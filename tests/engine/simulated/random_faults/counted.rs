@@ -56,6 +56,10 @@ counted! {
     read,
     /// Batches that readers got from the units of a commit.
     unpacked,
+    /// Times that a WAL file was seen to have grown.
+    grown,
+    /// Times that one was seen to have shrunk.
+    shrunk,
     /// The most operations that an opening took.
     open_ops_max,
 }

@@ -47,19 +47,28 @@ pub(crate) mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use counted::Counted;
 use swarm::{Kind, Swarm};
 
 #[test]
 fn every_promise_is_kept_in_every_world() {
     if let Some(swarm) = shrink::asked_for() {
-        return run::worlds("one life", &(swarm.seed..swarm.seed + 1), |_| {
+        run::worlds("one life", &(swarm.seed..swarm.seed + 1), |_| {
             println!("{swarm:?}");
             shrink::live(&swarm).map(|lived| lived.counted)
         });
+        return;
     }
-    run::worlds("simulation", &run::seeds("THALWEG_SIM_SEEDS", 150), |seed| {
+    check_resized(&run::worlds("simulation", &run::seeds("THALWEG_SIM_SEEDS", 150), |seed| {
         shrink::live(&Swarm::draw(seed)).map(|lived| lived.counted)
-    });
+    }));
+}
+
+/// The worlds' WAL files are small, and must still be long enough to grow and to shrink.
+#[track_caller]
+fn check_resized(total: &Counted) {
+    let is_sample = total.seeds < 10;
+    assert!(is_sample || total.grown > 0 && total.shrunk > 0, "no WAL file has grown and shrunk: {total:?}");
 }
 
 #[test]
@@ -70,12 +79,12 @@ fn replicas_keep_their_promises_in_every_world() {
 #[cfg(feature = "planted")]
 #[test]
 fn backups_keep_their_promises_in_every_world() {
-    worlds_of(Kind::Backups, "backups", "THALWEG_SIM_BACKUPS", 10);
+    check_resized(&worlds_of(Kind::Backups, "backups", "THALWEG_SIM_BACKUPS", 10));
 }
 
 #[test]
 fn appenders_keep_their_promises_in_every_world() {
-    worlds_of(Kind::Appenders, "appenders", "THALWEG_SIM_APPENDERS", 15);
+    check_resized(&worlds_of(Kind::Appenders, "appenders", "THALWEG_SIM_APPENDERS", 15));
 }
 
 #[test]
@@ -105,13 +114,13 @@ fn compression_keeps_every_promise_in_every_world() {
     }
 }
 
-fn worlds_of(kind: Kind, name: &str, variable: &str, count: u64) {
+fn worlds_of(kind: Kind, name: &str, variable: &str, count: u64) -> Counted {
     let asked = shrink::asked_for();
     let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, count), |it| it.seed..it.seed + 1);
     run::worlds(name, &seeds, |seed| {
         let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
         shrink::live(&swarm.with(kind)).map(|lived| lived.counted)
-    });
+    })
 }
 
 #[test]

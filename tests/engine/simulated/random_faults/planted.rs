@@ -33,7 +33,8 @@ use crate::model::flush::flush_keeps_its_contract;
 use crate::simulated::random_faults::run;
 use crate::simulated::random_faults::shrink::{Failure, keep_panics, live};
 use crate::simulated::random_faults::swarm::{Kind, Swarm};
-use crate::simulated::scenarios::{clocks, reads, regressions};
+use crate::simulated::scenarios::{clocks, reads, regressions, resizing};
+use crate::simulated::{corruption, power_cuts};
 
 /// Most worlds of a search.
 const SEEDS_MAX: u64 = 1000;
@@ -61,6 +62,10 @@ const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
     (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),
     (Planted::PreviousFromStaleFile, regressions::a_wal_file_from_before_a_cut_does_not_continue_the_log),
+    (Planted::GrowthNotInManifest, corruption::resizing::a_truncated_or_missing_short_file_is_refused),
+    (Planted::ShrunkBeforeManifest, power_cuts::resizing::a_cut_while_the_wal_grows_or_shrinks_loses_nothing),
+    (Planted::ZerosOverCommits, resizing::late_zeros_of_a_growth_overwrite_no_commit),
+    (Planted::ShrinkKeepsNoSpace, resizing::a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills),
 ];
 /// The search for each of these bugs tries this seed first. If a change of the engine has outdated the seed,
 /// the search goes on from 0 and prints a new one.
@@ -153,6 +158,7 @@ impl Bug {
             JointPartUnmarked | CutNotRecorded | BrokenJointKept | JointDecidedByOne | JointNumberReused => {
                 &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost]
             }
+            GrowthNotSynced => &[Kind::LongWal, Kind::Cuts, Kind::Lost],
             TrimNotDurable => &[Kind::Trims, Kind::Cuts, Kind::Lost],
             ViewsUnbounded => &[Kind::Readers, Kind::SmallCache],
             WalFileOverfilled => &[Kind::Bursts, Kind::SmallWal],

@@ -28,12 +28,12 @@ pub(crate) fn seeds(variable: &str, count: u64) -> Range<u64> {
 /// What the worlds of replicas count.
 const REPLICA_COUNTS: [&str; 6] = ["seeds", "restarts", "crash_points", "acked", "refused", "read"];
 
-/// Lives every seed's world; panics with what failed, made small.
+/// Runs every seed's world, and returns their counts. Panics with what failed, made small.
 pub(crate) fn worlds(
     method: &str,
     seeds: &Range<u64>,
     live: impl Fn(u64) -> Result<Counted, Box<Failure>> + Sync,
-) {
+) -> Counted {
     keep_panics();
     let (next, total, failures) =
         (AtomicU64::new(seeds.start), Mutex::new(Counted::default()), Mutex::new(Vec::new()));
@@ -61,6 +61,7 @@ pub(crate) fn worlds(
     counts.retain(|(name, _)| method != "backups" || ["seeds", "restarts", "copies", "acked"].contains(name));
     scoreboard::count(method, &counts);
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
+    total
 }
 
 /// Does the same work on each of the threads that worlds may have.

@@ -72,6 +72,8 @@ pub(crate) enum Kind {
     Shards,
     /// Callers commit on their own threads while the shard is idle.
     Callers,
+    /// WAL files that stay short through several restarts. `SmallWal` overrides it.
+    LongWal,
     /// It is a world of replicas. No seed draws this.
     Replicas,
     /// It is a world of backups, which needs the feature `planted`. No seed draws this.
@@ -86,7 +88,7 @@ pub(crate) enum Kind {
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 35] = [
+    pub(crate) const ALL: [Kind; 36] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -118,6 +120,7 @@ impl Kind {
         Kind::Bursts,
         Kind::Shards,
         Kind::Callers,
+        Kind::LongWal,
         Kind::Replicas,
         Kind::Backups,
         Kind::Appenders,
@@ -160,6 +163,9 @@ impl Swarm {
         }
         if SimRandom::new(seed, "callers").chance(0.5) {
             on.insert(Kind::Callers);
+        }
+        if SimRandom::new(seed, "long WAL").chance(0.3) {
+            on.insert(Kind::LongWal);
         }
         Swarm { seed, on, steps, levels }
     }
@@ -237,6 +243,15 @@ impl Swarm {
         config
     }
 
+    fn wal_file_bytes(&self) -> u64 {
+        match (self.has(Kind::SmallWal), self.has(Kind::LongWal)) {
+            (true, _) => 112 << 10,
+            // A world of backups has to fill several files.
+            (false, true) if !self.has(Kind::Backups) => 1 << 20,
+            (false, _) => 256 << 10,
+        }
+    }
+
     /// The engine's settings. What has no kind of its own is drawn all the same.
     pub(crate) fn config(&self) -> Config {
         let mut random = SimRandom::new(self.seed, "settings");
@@ -258,7 +273,7 @@ impl Swarm {
             (config.group.bytes_max, config.group.in_flight_max) = (32 << 10, 3);
             config.limits.queue_bytes_max = 1 << 20;
         }
-        config.wal.file_bytes = if self.has(Kind::SmallWal) { 112 << 10 } else { 256 << 10 };
+        config.wal.file_bytes = self.wal_file_bytes();
         config.wal.idle_marker_delay_us = pick(&[200, 2_000, 20_000]) as u32;
         config.wal.recovery_target_ms = pick(&[10, 1000]) as u32;
         config.segment.seal_files_max =

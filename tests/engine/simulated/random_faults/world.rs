@@ -6,6 +6,7 @@ use std::rc::Rc;
 use thalweg::{Config, Log, ShardStats};
 use thalweg_io::Nanos;
 use thalweg_io::sim::SimRandom;
+use thalweg_tests::files::Resizes;
 use thalweg_tests::{Host, Sim, block_on};
 
 use crate::simulated::random_faults::appenders::Appenders;
@@ -49,6 +50,7 @@ pub(crate) struct World<'a> {
     pub(crate) seen: promises::counters::Seen,
     pub(crate) oversized: promises::bounds::Oversized,
     pub(crate) counted: Counted,
+    resizes: Resizes,
     /// Syncs that had lost something when this life began.
     pub(crate) lost_before: u64,
     /// Whether the disk has little room at present.
@@ -78,6 +80,7 @@ impl<'a> World<'a> {
             seen: promises::counters::Seen::default(),
             oversized: promises::bounds::Oversized::default(),
             counted: Counted { seeds: 1, ..Counted::default() },
+            resizes: Resizes::default(),
             lost_before: 0,
             full: false,
             beginning_ms: BEGINNING_MS,
@@ -120,6 +123,7 @@ impl<'a> World<'a> {
         self.counted.acked = self.oracle.acked;
         self.counted.unknown = self.oracle.unknown;
         self.counted.refused = self.oracle.refused;
+        (self.counted.grown, self.counted.shrunk) = (self.resizes.grown, self.resizes.shrunk);
         self.counted
     }
 
@@ -206,7 +210,9 @@ impl<'a> World<'a> {
     /// Ends this life and begins another one, and compares what is left with what was promised.
     pub(crate) fn restart(&mut self, end: End) {
         self.events.note(format!("{end:?} at {} ns", self.host.disk.now().0));
+        self.resizes.observe(&self.host.disk);
         self.end(end);
+        self.resizes.observe(&self.host.disk);
         self.take_answers();
         answered::none_left(self);
         self.drop_watchers();

@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use thalweg::Config;
 use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::with_full_wal;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::files::logs;
@@ -18,7 +19,7 @@ const STALL: Effect = Effect::Delay(20_000_000_000);
 
 /// WAL files are sealed after 50 ms, by copying, and a power cut loses all that is not synced.
 async fn open(change: impl FnOnce(&mut Config)) -> Sim {
-    let mut config = small();
+    let mut config = with_full_wal(small());
     (config.segment.seal_age_max_ms, config.segment.promote_partitions_max) = (50, 0);
     change(&mut config);
     let mut host = Sim::new(config, 1);
@@ -72,6 +73,8 @@ pub(crate) fn a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare() {
         host.settled().await;
         // The third file is the only spare once another has been promoted. The sync of its zeros stalls.
         host.disk.plan(FaultRule::new(OpKind::Sync, STALL).on("0000000000000002.log"));
+        // The promotion ends before that file exists, so the WAL asks for no second spare.
+        host.disk.plan(FaultRule::new(OpKind::Allocate, Effect::Delay(20_000_000)));
         for _ in 0..80 {
             host.append(&p, vec![7; 3800]).await;
         }
@@ -82,7 +85,7 @@ pub(crate) fn a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare() {
             assert!((0..1000).any(|_| !host.shard().turn()), "the shard spins");
             host.shard().park();
         }
-        assert_eq!((host.disk.faults_fired(), host.stats().await.files_sealed), (1, before.files_sealed));
+        assert_eq!((host.disk.faults_fired(), host.stats().await.files_sealed), (2, before.files_sealed));
         assert_eq!(host.values(&p).await.1.len(), 81);
     });
 }

@@ -17,6 +17,8 @@ async fn open(seed: u64) -> Sim {
     (config.segment.promote_partitions_max, config.segment.run_bytes_min) = (4, 1);
     config.segment.dedicated_bytes_min = u64::MAX;
     let mut host = Sim::new(config, seed);
+    // Otherwise the seed decides how fast the disk seems, and so whether the load keeps it busy.
+    host.disk.set_limits(1_000_000, 1 << 30, 0);
     host.open().await;
     for index in 0..PARTITIONS {
         host.create(&format!("p{index}")).await;

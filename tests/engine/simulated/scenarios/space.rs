@@ -2,6 +2,7 @@
 
 use thalweg::detail::ShardId;
 use thalweg::internal::wal::group::GroupHeader;
+use thalweg::internal::with_full_wal;
 use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
@@ -10,10 +11,10 @@ use thalweg_tests::{Host, HostExt, Sim, block_on};
 
 use crate::simulated::scenarios::{EIO, append_until_refused, check, fill, keeps_working, on_disks, value};
 
-const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0), backlog: None };
+pub(super) const FULL: AppendError = AppendError::OutOfSpace { shard: ShardId(0), backlog: None };
 
 /// Leaves room for `more` bytes beside what is on the disk, which was as large as can be.
-fn leave_room(host: &Sim, more: u64) {
+pub(super) fn leave_room(host: &Sim, more: u64) {
     let used = (1 << 40) - host.disk.free_bytes();
     host.disk.set_capacity(used + more);
 }
@@ -28,7 +29,7 @@ async fn filled(host: &mut Sim, more: u64) -> u64 {
     end
 }
 
-async fn goes_on(host: &mut Sim, end: u64) {
+pub(super) async fn goes_on(host: &mut Sim, end: u64) {
     let p = host.partition("p");
     append_when_there_is_room(host, &p, end).await;
 }
@@ -67,7 +68,7 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
 /// Large commits ask for a second spare file, which an idle log no longer wants.
 #[test]
 fn a_shortage_ends_although_the_file_that_did_not_fit_is_no_longer_wanted() {
-    let mut host = Sim::new(thalweg_tests::small().with_shards(2), 1);
+    let mut host = Sim::new(with_full_wal(thalweg_tests::small().with_shards(2)), 1);
     block_on(async {
         host.open().await;
         let both = [host.create("a").await, host.create("b").await];
@@ -127,7 +128,7 @@ fn flush_confirms_only_what_a_filling_disk_has_stored() {
 #[test]
 fn a_crash_on_a_full_disk_is_never_taken_for_a_clean_close() {
     block_on(async {
-        let mut config = Config::small("data");
+        let mut config = with_full_wal(Config::small("data"));
         config.wal.file_bytes = 1 << 20;
         for clean_closes in 0..20 {
             let mut host = Sim::new(config.clone(), 1);
@@ -194,6 +195,7 @@ fn a_log_on_a_full_disk_opens_and_is_read() {
 #[test]
 fn what_was_found_on_a_full_disk_is_not_taken_for_a_torn_write_later() {
     on_disks(async |mut host| {
+        *host.config() = with_full_wal(host.config().clone());
         host.config().group.in_flight_max = 4;
         host.open().await;
         let p = host.create("p").await;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use futures_lite::StreamExt;
-use thalweg::internal::{LogExt, with_format_version};
+use thalweg::internal::{LogExt, with_format_version, with_full_wal};
 use thalweg::{Batch, Config, FetchError, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_io::sim::{OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -170,7 +170,7 @@ async fn costs(host: &mut Sim, offsets: Range<u64>) -> [(u64, u64); 2] {
 }
 
 fn with_long_files() -> Config {
-    let mut config = small();
+    let mut config = with_full_wal(small());
     config.wal.file_bytes = 16 << 20;
     config
 }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use thalweg::detail::DiskStats;
+use thalweg::internal::with_full_wal;
 use thalweg::{Ack, Config, Partition, PartitionConfig, Record, ShardStats};
 use thalweg_io::sim::{SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on};
@@ -34,6 +35,11 @@ fn empty_disk(config: Config, iops: u64, burst_ms: u64) -> Sim {
     host.disk.set_options(SimOptions { latency_ns_min, latency_ns_max, ..SimOptions::random() });
     host.disk.set_limits(iops, BANDWIDTH, burst_ms * 1000);
     host
+}
+
+/// For the tests that measure the first seconds of a load as if they were its steady state.
+fn keep_full_wal(host: &mut Sim) {
+    *host.config() = with_full_wal(host.config().clone());
 }
 
 impl Volume {
@@ -92,7 +98,11 @@ impl Volume {
 #[test]
 fn small_commits_overlap_where_the_device_serves_them_side_by_side() {
     let load = |in_flight_max| {
-        Volume::open(3000, 20, |host, _| host.config().group.in_flight_max = in_flight_max).offer(2 * MB, 2)
+        let mut volume = Volume::open(3000, 20, |host, _| {
+            keep_full_wal(host);
+            host.config().group.in_flight_max = in_flight_max;
+        });
+        volume.offer(2 * MB, 2)
     };
     let (serial, overlapped) = (load(1), load(2));
     assert!(serial.stats.groups_overlapped == 0 && serial.p99_us > 1900, "{serial:?}");
@@ -200,7 +210,7 @@ fn commits_are_fast_again_soon_after_a_limit_has_gone() {
 
 #[test]
 fn a_full_disk_gets_no_zeros_and_prewriting_resumes_when_the_load_eases() {
-    let mut volume = Volume::open(3000, 20, |_, _| {});
+    let mut volume = Volume::open(3000, 20, |host, _| keep_full_wal(host));
     volume.offer(2 * BANDWIDTH, 1);
     let flat_out = volume.offer(2 * BANDWIDTH, 2);
     assert!(flat_out.bytes_per_s > BANDWIDTH * 85 / 100, "{flat_out:?}");

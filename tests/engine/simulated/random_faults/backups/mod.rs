@@ -1,4 +1,4 @@
-//! Worlds of backups, which race with appends, sealing, rewriting, recycling, crashes and a failing target.
+//! Worlds of backups, which race with appends, maintenance, closes, crashes and a failing target.
 //!
 //! One target is on the log's disk and gets links; the other is on a second disk. Each backup is checked when
 //! it is about to be replaced, so the log has moved on by then.
@@ -6,7 +6,7 @@
 mod corruption;
 mod model;
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
@@ -14,6 +14,7 @@ use thalweg::internal::simulate_backup;
 use thalweg::{Ack, BackupError, BackupProgress, Config, Offset, OwnedShard, PartitionConfig, Record};
 use thalweg_io::Reactor;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimRandom};
+use thalweg_tests::files::Resizes;
 use thalweg_tests::simulated;
 
 use crate::simulated::random_faults::copy::{contents, copy};
@@ -72,6 +73,7 @@ pub(crate) struct World<'a> {
     in_flight: Vec<(Pending<()>, Ack, Rc<Offsets>)>,
     running: Option<Running>,
     counted: Counted,
+    resizes: Resizes,
 }
 
 impl<'a> World<'a> {
@@ -102,6 +104,7 @@ impl<'a> World<'a> {
             in_flight: Vec::new(),
             running: None,
             counted: Counted { seeds: 1, ..Counted::default() },
+            resizes: Resizes::default(),
         }
     }
 
@@ -116,17 +119,19 @@ impl<'a> World<'a> {
                 }
                 16..24 => pace = [0, 1, 4, 16][self.random.below(4) as usize],
                 24..26 if self.swarm.has(Kind::Cuts) || self.swarm.has(Kind::Kills) => self.crash(),
+                26 => self.close(pace),
                 _ => self.append(),
             }
             (0..[0, 1, 5, 30][self.random.below(4) as usize]).for_each(|_| self.turn(pace));
             self.turn_until(pace, |world| world.in_flight.len() < IN_FLIGHT_MAX);
+            self.resizes.observe(&self.disks[0]);
         }
         self.turn_until(4, |world| world.running.is_none());
         self.move_on();
         self.events.word(self.disks[0].trace_hash() ^ self.disks[1].trace_hash());
         self.crash();
         (0..2).for_each(|target| self.check_backup(target));
-        self.counted
+        Counted { grown: self.resizes.grown, shrunk: self.resizes.shrunk, ..self.counted }
     }
 
     /// Seals the WAL files that the last backups have copied, and then removes all that they have linked.
@@ -274,6 +279,26 @@ impl<'a> World<'a> {
         }
     }
 
+    /// Closes the log, which shrinks its WAL. A running backup may fail, but must not end up incomplete.
+    fn close(&mut self, pace: u32) {
+        self.events.note("close".to_owned());
+        self.turn_until(pace, |world| world.in_flight.is_empty());
+        self.running.iter_mut().for_each(|running| running.may_fail = true);
+        let placeholder = simulated::open(&SimDisk::new(0), &self.config).expect("a new log opens");
+        let mut closing = pin!(std::mem::replace(&mut self.shard, placeholder).close_within());
+        let closed = (0..TURNS_MAX).find_map(|_| {
+            (0..pace).for_each(|_| self.step_backup());
+            match closing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(closed) => Some(closed),
+                Poll::Pending => None,
+            }
+        });
+        assert_eq!(closed, Some(Ok(())), "I17: a close fails or never ends");
+        self.resizes.observe(&self.disks[0]);
+        self.flushed.clone_from(&self.acked);
+        self.open_again();
+    }
+
     fn crash(&mut self) {
         let cuts = self.swarm.has(Kind::Cuts) && !(self.swarm.has(Kind::Kills) && self.random.chance(0.5));
         self.events.note(format!("crash; power cut: {cuts}"));
@@ -284,6 +309,10 @@ impl<'a> World<'a> {
             promised.starts.clone_from(&self.trimmed);
         }
         self.in_flight.clear();
+        self.open_again();
+    }
+
+    fn open_again(&mut self) {
         self.shard =
             simulated::open(&self.disks[0], &self.config).unwrap_or_else(|error| panic!("I16: {error}"));
         self.shard.log().configure_maintenance(self.swarm.maintenance()).expect("the settings are valid");

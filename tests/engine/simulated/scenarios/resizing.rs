@@ -1,0 +1,242 @@
+//! A WAL that grows with its load and shrinks at a close, on disks that fill up or fail.
+
+use thalweg::config::CommitSetting;
+use thalweg::{Config, Offset, Partition};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
+use thalweg_tests::files::Resizes;
+use thalweg_tests::{Host, HostExt, Sim, block_on, small};
+
+use crate::sampling::sample;
+use crate::simulated::random_faults::copy::copy;
+use crate::simulated::scenarios::space::{FULL, goes_on, leave_room};
+use crate::simulated::scenarios::{EIO, append_until_refused, check, fill, keeps_working, value};
+
+const MIB: u64 = 1 << 20;
+const ENOSPC: i32 = 28;
+
+/// Opens a new log with the partitions `p` and `doomed`, and returns the first.
+async fn open_new(seed: u64, file_bytes: u64) -> (Sim, Partition) {
+    let mut config = small();
+    (config.wal.file_bytes, config.segment.check_interval_ms) = (file_bytes, 200);
+    let mut host = Sim::new(config, seed);
+    host.open().await;
+    let p = host.create("p").await;
+    host.create("doomed").await;
+    (host, p)
+}
+
+/// Trims the first records of `p` one at a time, and deletes `doomed`. Returns where `p` then starts.
+async fn trim_and_delete(host: &mut Sim, end: u64, what: &str) -> u64 {
+    let (p, start) = (host.partition("p"), end.min(8));
+    for to in 1..=start {
+        host.drive(p.trim(Offset(to))).await.unwrap_or_else(|error| panic!("{what}, trim {to}: {error}"));
+    }
+    host.delete("doomed").await.unwrap_or_else(|error| panic!("{what}, deletion: {error}"));
+    start
+}
+
+/// Opens a copy of the disk that has no free byte. Trims, a deletion, a close and an opening must succeed.
+async fn opens_when_full(original: &mut Sim, end_min: u64, what: &str) {
+    let mut host = Sim::new(original.config().clone(), 0);
+    host.disk = copy(&original.disk);
+    leave_room(&host, 0);
+    host.try_open().await.unwrap_or_else(|error| panic!("{what}: {error}"));
+    let end = host.describe(&host.partition("p")).await.log_end.0;
+    assert!(end >= end_min, "{what}: the log ends at {end}, before {end_min}");
+    let start = trim_and_delete(&mut host, end, what).await;
+    assert_eq!(host.take().unwrap().close(), Ok(()), "{what}");
+    host.open().await;
+    assert_eq!(host.log().partitions().len(), 1, "{what}");
+    assert_eq!(host.describe(&host.partition("p")).await.log_start.0, start, "{what}");
+    host.crash().await;
+}
+
+#[test]
+fn a_disk_that_fills_at_any_length_of_the_wal_refuses_appends_and_the_shard_goes_on() {
+    block_on(async {
+        let mut grown = 0;
+        for nth in sample(48, 0) {
+            let (mut host, p) = open_new(nth, 2 * MIB).await;
+            let mut resizes = Resizes::default();
+            resizes.observe(&host.disk);
+            leave_room(&host, nth * nth * 2048);
+            let (end, error) = append_until_refused(&mut host, &p, 0).await;
+            assert_eq!(error, FULL, "disk {nth}");
+            resizes.observe(&host.disk);
+            grown += resizes.grown;
+            let start = trim_and_delete(&mut host, end, &format!("disk {nth}")).await;
+            check(&mut host, start, end).await;
+            host.disk.set_capacity(1 << 40);
+            goes_on(&mut host, end).await;
+            host.end_and_open(nth % 2 == 0).await;
+            check(&mut host, start, end + 1).await;
+        }
+        assert!(grown > 0);
+    });
+}
+
+/// The free space said that the growth would fit, and another program has taken it since.
+#[test]
+fn a_growth_step_that_finds_the_disk_full_does_not_stop_the_shard() {
+    let steps = [(OpKind::Open, ".log"), (OpKind::Allocate, ".log"), (OpKind::Allocate, "")];
+    block_on(async {
+        let mut fired = 0;
+        for ((op, file), skipped) in steps.into_iter().flat_map(|step| (0..2).map(move |nth| (step, nth))) {
+            let (mut host, p) = open_new(skipped, 2 * MIB).await;
+            host.disk.plan(FaultRule::new(op, Effect::Error(ENOSPC)).on(file).skip(skipped).always());
+            let mut end = 0;
+            while end < 200 {
+                if let Err(error) = host.try_append(&p, value(end)).await {
+                    assert_eq!(error, FULL, "{op:?} on {file:?}");
+                    break;
+                }
+                end += 1;
+            }
+            fired += host.disk.faults_fired();
+            host.disk.clear_faults();
+            goes_on(&mut host, end).await;
+            host.end_and_open(false).await;
+            check(&mut host, 0, end + 1).await;
+        }
+        assert!(fired > 0);
+    });
+}
+
+/// Appends until one of the `faults` stops the shard, and cuts the power.
+async fn survives(strategy: CommitSetting, seed: u64, faults: Vec<FaultRule>) {
+    let what = format!("{strategy:?}, {faults:?}");
+    let (mut host, _) = open_new(seed, 2 * MIB).await;
+    host.config().commit.strategy = strategy;
+    host.reopen().await;
+    host.disk.set_options(SimOptions::strict());
+    faults.into_iter().for_each(|fault| host.disk.plan(fault.on(".log")));
+    let (p, mut end) = (host.partition("p"), 0);
+    while end < 100 && host.try_append(&p, value(end)).await.is_ok() {
+        end += 1;
+    }
+    // A task that is still running may yet edit the manifest.
+    for _ in 0..100 {
+        host.shard().turn();
+        host.disk.advance_us(200);
+    }
+    host.disk.clear_faults();
+    host.crash().await;
+    host.try_open().await.unwrap_or_else(|error| panic!("{what}: {error}"));
+    let found = host.describe(&host.partition("p")).await.log_end.0;
+    assert!(found >= end, "{what}: {found} of {end} records");
+    check(&mut host, 0, found).await;
+}
+
+/// A failed sync loses all that it covered. So that of a growth may lose a commit, and that of a commit may
+/// lose the new length, although the other sync then succeeds.
+#[test]
+fn a_failed_sync_beside_a_growth_loses_nothing_acknowledged() {
+    let sync = |effect, skipped| FaultRule::new(OpKind::Sync, effect).skip(skipped);
+    block_on(async {
+        for nth in 0..3 {
+            survives(CommitSetting::Dsync, nth, vec![sync(Effect::Error(EIO), nth)]).await;
+        }
+        for nth in 0..24 {
+            let slow_writes = FaultRule::new(OpKind::Write, Effect::Delay(1_000_000)).always();
+            let failure = sync(Effect::Error(EIO), nth);
+            survives(CommitSetting::WriteThenSync, nth, vec![failure.clone()]).await;
+            // The sync after the late one fails.
+            let overtaken = vec![slow_writes, sync(Effect::Delay(5_000_000), nth), failure];
+            survives(CommitSetting::WriteThenSync, nth, overtaken).await;
+        }
+    });
+}
+
+/// Whichever write is late, no commit may go where zeros are still in flight.
+#[test]
+pub(crate) fn late_zeros_of_a_growth_overwrite_no_commit() {
+    block_on(async {
+        for skipped in 0..20 {
+            let (mut host, p) = open_new(skipped, 2 * MIB).await;
+            host.disk
+                .plan(FaultRule::new(OpKind::Write, Effect::Delay(300_000_000)).on(".log").skip(skipped));
+            for offset in 0..60 {
+                host.append(&p, value(offset)).await;
+                host.pause(2).await;
+            }
+            host.pause(400).await;
+            host.end_and_open(false).await;
+            check(&mut host, 0, 60).await;
+        }
+    });
+}
+
+/// The runs take the WAL through every length, to the end of its file and into the next one.
+#[test]
+pub(crate) fn a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills() {
+    block_on(async {
+        let ((mut host, _), mut end, mut resizes) = (open_new(1, MIB).await, 0, Resizes::default());
+        for run in 0..50 {
+            let p = host.partition("p");
+            end = fill(&mut host, &p, end, [14, 1, 7][run % 3]).await;
+            resizes.observe(&host.disk);
+            if run % 4 == 3 {
+                leave_room(&host, 0);
+            }
+            assert_eq!(host.take().unwrap().close(), Ok(()), "run {run}");
+            resizes.observe(&host.disk);
+            opens_when_full(&mut host, end, &format!("run {run}")).await;
+            host.disk.set_capacity(1 << 40);
+            host.open().await;
+        }
+        assert!(resizes.grown > 0 && resizes.shrunk > 0, "{resizes:?}");
+        assert!(host.stats().await.segments > 0, "no file was filled");
+        check(&mut host, 0, end).await;
+        keeps_working(&mut host);
+    });
+}
+
+/// If intact groups follow a torn one, the log must go on in another file, although it has no spare.
+#[test]
+fn a_short_wal_takes_trims_after_a_power_cut_on_a_full_disk() {
+    block_on(async {
+        for ops in 0..40 {
+            let (mut host, _) = open_new(ops, 2 * MIB).await;
+            (host.config().group.in_flight_max, host.config().group.bytes_max) = (4, 32 << 10);
+            host.reopen().await;
+            let p = host.partition("p");
+            let end = fill(&mut host, &p, 0, 2).await;
+            host.disk.crash_after(ops / 4);
+            let tickets = Vec::from_iter((end..end + 200).map(|offset| p.append(value(offset))));
+            while !host.disk.is_off() {
+                if !host.shard().turn() {
+                    host.shard().park();
+                }
+            }
+            host.crash().await;
+            drop(tickets);
+            opens_when_full(&mut host, end, &format!("seed {ops}")).await;
+        }
+    });
+}
+
+/// As a command or a cron job does. `THALWEG_SHORT_RUNS` sets their number.
+#[test]
+fn many_runs_that_append_one_record_each_leave_a_small_directory() {
+    let runs: u64 = std::env::var("THALWEG_SHORT_RUNS").map_or(300, |it| it.parse().expect("a number"));
+    let record = |run: u64| format!("{run:0200}");
+    block_on(async {
+        let mut host = Sim::new(Config::new("data"), 1);
+        let (mut size, mut most) = ((0, 0), (0, 0));
+        for run in 0..runs {
+            host.open().await;
+            let p = if run == 0 { host.create("p").await } else { host.partition("p") };
+            assert_eq!(host.append(&p, record(run)).await, run);
+            assert_eq!(host.take().unwrap().close(), Ok(()));
+            host.disk.advance_us(60_000_000);
+            let files = host.files();
+            size = (files.iter().map(|(_, len)| len).sum::<u64>(), files.len());
+            most = (most.0.max(size.0), most.1.max(size.1));
+            assert!(size.0 <= 2 * MIB + 400 * run && size.1 <= 48, "after run {run}: {files:?}");
+        }
+        println!("{runs} runs leave (bytes, files) {size:?}, and at most {most:?}");
+        host.open().await;
+        assert_eq!(host.values(&host.partition("p")).await, (0, Vec::from_iter((0..runs).map(record))));
+        keeps_working(&mut host);
+    });
+}
