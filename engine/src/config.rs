@@ -205,7 +205,7 @@ impl Default for ThreadConfig {
 pub struct WalConfig {
     /// The full length of one WAL file, fixed when the directory is created. `auto` is the length that the
     /// directory has. For a new one it is 32 MiB, or less under a memory limit. Any other value must match
-    /// the directory. Outside a broker, a small log has a shorter file, which grows with the load.
+    /// the directory. Outside a broker, a small log has shorter files, which grow with the load.
     #[serde(with = "auto")]
     pub file_bytes: u64,
     /// The longest time that WAL replay may take when the engine opens, ms. Together with the replay speed

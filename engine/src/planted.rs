@@ -110,8 +110,8 @@ bugs! {
     MaintenanceStoppedEarly,
     /// Closing truncates WAL files before the manifest says so.
     ShrunkBeforeManifest,
-    /// Closing leaves no space in the WAL for trims and deletions.
-    ShrinkKeepsNoSpace,
+    /// Closing keeps no spare WAL file for the trims and deletions that free a full disk.
+    ShrinkKeepsNoSpare,
 
     // Background work.
 
@@ -121,8 +121,8 @@ bugs! {
     GrowthNotSynced,
     /// The new length of a WAL file does not get into the manifest.
     GrowthNotInManifest,
-    /// Commits may use the new part of a WAL file while zeros are still written to it.
-    ZerosOverCommits,
+    /// Commits may move to a spare WAL file while it is being extended.
+    GrowingFileUsed,
     /// The name of a new segment is not made durable.
     NoDirectorySyncOfSegment,
     /// The name of a new manifest is not made durable.

@@ -51,7 +51,7 @@ pub fn groups(bytes: &[u8]) -> Vec<Range<usize>> {
 /// Counts the changes in length of a disk's WAL files, so that a test can assert that it covers them.
 #[derive(Debug, Default)]
 pub struct Resizes {
-    /// How often a file was longer than at the previous observation.
+    /// How often a file was longer than at the previous observation, or a new one longer than all were.
     pub grown: u64,
     /// How often it was shorter.
     pub shrunk: u64,
@@ -66,6 +66,8 @@ impl Resizes {
         let has_trailer = |bytes: Vec<u8>| {
             bytes.last_chunk::<TRAILER_BYTES>().is_some_and(|trailer| Trailer::read(trailer).is_ok())
         };
+        let wal_lengths = self.lengths.iter().filter(|(path, _)| !self.segments.contains(*path));
+        let longest = wal_lengths.map(|(_, len)| *len).max();
         for (path, len) in disk.files() {
             if path.extension().is_none_or(|it| it != "log") || self.segments.contains(&path) {
                 continue;
@@ -76,9 +78,9 @@ impl Resizes {
             }
             if disk.contents(&path).is_some_and(has_trailer) {
                 self.segments.insert(path);
-            } else if let Some(before) = before {
-                self.grown += u64::from(len > before);
-                self.shrunk += u64::from(len < before);
+            } else if let Some(longest) = longest {
+                self.grown += u64::from(len > before.unwrap_or(longest));
+                self.shrunk += u64::from(before.is_some_and(|before| len < before));
             }
         }
     }

@@ -76,7 +76,6 @@ class FullBacklog(Case):
     def test_a_log_that_has_uploaded_from_a_full_disk_still_owns_its_store(self):
         self.run_device("""if True:
             ticks = log.partition("ticks", create=True)
-            log.prepare()  # so that the WAL has space for the ticks
             log.upload()
             take_the_rest()
             for _ in range(50):

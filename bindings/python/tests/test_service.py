@@ -130,7 +130,7 @@ class Engine(Case):
     def test_preparing_writes_the_ring_of_wal_files(self):
         events = self.open()
         log = events.log
-        self.assertEqual(log.metrics()["wal_files"], 1)
+        self.assertEqual(log.metrics()["wal_files"], 2)
         log.prepare()
         asyncio.run(log.prepare_async())
         self.assertIn(log.metrics()["wal_files"], (3, 4))

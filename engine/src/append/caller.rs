@@ -134,9 +134,7 @@ impl Loan {
 
     /// Whether the callers' commits are using up the written blocks, so that the WAL should grow or roll.
     fn needs_blocks(&self) -> bool {
-        let state = &self.state;
-        !self.submitted.is_empty()
-            && (state.is_growth_due(|| state.wal_lead()) || state.wal.has_better_spare())
+        !self.submitted.is_empty() && (self.state.wal.growth.is_due || self.state.wal.has_better_spare())
     }
 
     /// Whether the shard would sleep past the time for an idle marker.

@@ -10,12 +10,11 @@ use crate::ids::WalPosition;
 use crate::mailbox::append::AppendError;
 use crate::planted::{Planted, planted};
 use crate::state::State;
-use crate::wal::growth::step_bytes;
 
 /// Whether the next group has a place in the WAL and in the tail cache.
 pub(crate) enum Capacity {
     Reserved,
-    /// A file is being prepared, extended or sealed, or readers will soon release a cache chunk.
+    /// A file is being prepared or sealed, or readers will soon release a cache chunk.
     Pending,
     /// The first request is too large for the disk or memory that is left.
     Refused(AppendError),
@@ -71,13 +70,9 @@ impl Committer {
         let now_ms = self.core.reactor.wall_ms();
         let core = self.core.clone();
         let mut state = core.state_mut();
-        let is_oversized = first > request_bytes_max(state.wal.file_bytes);
-        if let Some(lacking) = self.await_growth(&mut state, first, reserve) {
-            return lacking;
-        }
-        // Only a full-size file is extended for an oversized request.
-        let is_extended = is_oversized && state.wal.short_file().is_none();
-        if !fits_wal(&state, if is_extended { 0 } else { first }, reserve) {
+        let is_oversized =
+            !fits_wal(&state, first, reserve) && first > request_bytes_max(state.wal.empty_bytes());
+        if !fits_wal(&state, if is_oversized { 0 } else { first }, reserve) {
             if !self.in_flight.is_empty() {
                 // A file's first group must be the only one in flight, so wait for the earlier ones.
                 return Capacity::Pending;
@@ -87,9 +82,6 @@ impl Committer {
             self.note_spare(rolled);
             if !rolled {
                 return state.capacity_error().map_or(Capacity::Pending, Capacity::Exhausted);
-            }
-            if let Some(lacking) = self.await_growth(&mut state, first, reserve) {
-                return lacking;
             }
         }
         if is_oversized && let Some(lacking) = self.extend_file(&mut state, first) {
@@ -103,25 +95,6 @@ impl Committer {
                 Capacity::Refused(AppendError::WalFull { shard: state.shard, reason })
             }
         }
-    }
-
-    /// Has a short file grow that lacks the space for a request. Returns `None` if the request fits, or must
-    /// go to another file.
-    fn await_growth(&self, state: &mut State, first: u64, reserve: u64) -> Option<Capacity> {
-        let position = state.wal.short_file().filter(|_| !fits_wal(state, first, reserve))?.position;
-        if let Some(failure) = &state.wal.growth.failure {
-            let (shard, reason) = (state.shard, failure.reason.clone());
-            let error =
-                reason.map_or(state.no_space_error(), |reason| AppendError::WalFull { shard, reason });
-            // A new file would have hardly more space than one that is nearly empty.
-            return (position < step_bytes(state.wal.file_bytes)).then_some(Capacity::Refused(error));
-        }
-        let needed = position + first + GROUP_OVERHEAD + 2 * BLOCK as u64 + reserve;
-        if std::mem::replace(&mut state.wal.growth.needed, needed) == 0 {
-            self.core.scheduler.backpressure.set_lacks_spare(true);
-            self.core.maintain.notify(usize::MAX);
-        }
-        Some(Capacity::Pending)
     }
 
     /// Tells maintenance that a spare file was taken, or that a group waits for one.
@@ -148,6 +121,10 @@ impl Committer {
         }
         // A file that holds no batches is not worth rolling.
         let due = active.batch_bytes > 0 || is_retiring;
+        if active.is_old(now_ms, self.core.config.segment.seal_age_max_ms) && !active.is_resized {
+            // The load has not filled this file in time, so it needs no longer one.
+            state.wal.growth.written = 0;
+        }
         // If no spare is ready, maintenance requests the roll again later. Waking it now would busy-loop.
         if due && (state.wal.roll(salt, now_ms) || planted(Planted::RollRetriedAtOnce)) {
             self.core.scheduler.backpressure.set_lacks_spare(false);

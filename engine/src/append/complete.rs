@@ -35,9 +35,6 @@ impl Pipeline {
 impl Committer {
     /// Takes completed writes, in order, and publishes what they made durable.
     pub(crate) fn reap(&mut self) -> bool {
-        if self.core.state().wal.growth.is_syncing {
-            return self.await_growth_sync();
-        }
         let mut busy = false;
         if planted(Planted::GroupsAckedOutOfOrder) {
             self.in_flight.rotate_left(usize::from(self.in_flight.len() > 1));
@@ -59,14 +56,6 @@ impl Committer {
             self.flushed(formed);
         }
         busy | self.publish_decided()
-    }
-
-    /// Holds the groups in flight back during a sync of their file, and fails them if the shard halts.
-    fn await_growth_sync(&mut self) -> bool {
-        let halted = self.core.state().halted.clone().filter(|_| !self.in_flight.is_empty());
-        let Some(reason) = halted else { return self.publish_decided() };
-        self.stop(Formed::default(), &reason);
-        true
     }
 
     /// Marks a group as durable, and queues it for publishing.

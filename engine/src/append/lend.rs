@@ -14,7 +14,7 @@ impl Committer {
     }
 
     pub(crate) fn has_caller_result(&self) -> bool {
-        self.waits_for_caller() && self.handover.has_result() && !self.core.state().wal.growth.is_syncing
+        self.waits_for_caller() && self.handover.has_result()
     }
 
     /// Whether the shard has a write of its own in flight.
@@ -31,7 +31,6 @@ impl Committer {
         is_idle
             && !has_two_writers
             && !is_paced
-            && !self.core.state().wal.growth.is_syncing
             && self.takes_appends_at_once()
             && !self.core.mailbox.is_closing()
     }

@@ -1,4 +1,4 @@
-//! Requests that are too large for a WAL file. The active file is extended to end with such a request.
+//! Requests that are too large for the next WAL file. The active file is extended to end with such a request.
 //!
 //! The ring keeps its usual size: an extended file is sealed soon, and is not reused at that length.
 

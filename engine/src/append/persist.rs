@@ -13,7 +13,6 @@ use crate::append::planted::{self, group_durability, is_written, proven};
 use crate::append::share::share;
 use crate::ids::WalPosition;
 use crate::maintain::backlog::update_wal_backlog;
-use crate::maintain::grow::is_growth_due;
 use crate::maintain::prepare::should_roll_early;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::{serve_deferred, serve_from_memory};
@@ -132,11 +131,12 @@ impl Pipeline {
         formed.bytes = (lead + padded) as u64;
         (formed.number, wal.previous) = (wal.next_group, crc);
         wal.next_group = wal.next_group.next();
+        wal.count_written(formed.bytes);
         let Some(active) = &mut wal.active else { unreachable!("looked at above") };
         active.position += formed.bytes;
         assert!(active.position <= stride(wal.file_bytes), "the positions of two files never overlap");
         formed.is_unwritten = active.position > active.filled_to;
-        let ends_in_extension = active.position > wal.file_bytes;
+        let ends_in_extension = active.position > active.listed_len;
         active.seal_within(ends_in_extension.then_some(0), now_ms);
         let spanning = formed.atomics.iter().filter(|(part, _)| part.atomic.spans_shards());
         active.last_atomic =
@@ -201,12 +201,12 @@ impl Committer {
         serve_deferred(&core);
     }
 
-    /// Prepares for the groups after those that were just written: applies backpressure, has a short file
+    /// Prepares for the groups after those that were just written: applies backpressure, has short files
     /// grow, leaves a file whose written blocks are used up, and faults in the tail cache ahead of them.
     pub(super) fn note_wal_growth(&self) {
         let core = &self.core;
         update_wal_backlog(core, &core.state());
-        if is_growth_due(core) {
+        if std::mem::take(&mut core.state_mut().wal.growth.is_due) {
             core.maintain.notify(usize::MAX);
         }
         let rolls_early = should_roll_early(core);

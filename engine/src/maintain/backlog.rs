@@ -17,7 +17,7 @@ pub(crate) fn update_wal_backlog(core: &Core, state: &State) {
     let limit = (core.wal_files_max as u64).min(4 * step_files + 4) * wal.file_bytes;
     // Sealing a file at an even pace may take as long as filling the next.
     let tolerated = (limit / 2).max(2 * wal.file_bytes);
-    let backlog = wal.full.len() as u64 * wal.file_bytes
+    let backlog = wal.full.iter().map(|file| file.listed_len).sum::<u64>()
         + wal.active.as_ref().map_or(0, |file| file.position.min(wal.file_bytes));
     core.scheduler.backpressure.set_wal_backlog(backlog, tolerated, limit);
 }

@@ -33,8 +33,9 @@ fn files_to_retire(wal: &WalRing) -> Vec<FileNumber> {
 
 /// The free bytes that `files` more files need, if every other shard adds one at the same time.
 fn needed_bytes(core: &Core, space: &Space, files: usize) -> u64 {
-    let files = files as u64 + u64::from(core.shards) - 1;
-    space.reserved_bytes.saturating_add(files * core.state().wal.file_bytes)
+    let (files, wal) = (files as u64 + u64::from(core.shards) - 1, &core.state().wal);
+    // The two files that are reserved for the WAL will have the full size too.
+    space.reserved_bytes.saturating_add(files * wal.file_bytes + 2 * (wal.file_bytes - wal.spare_bytes()))
 }
 
 fn no_space(core: &Core, files: usize) -> PrepareError {
@@ -55,7 +56,10 @@ fn require_room(core: &Core, files: usize) -> Result<(), PrepareError> {
 /// # Errors
 /// [`PrepareError::NoSpace`].
 pub(crate) fn require_ring_space(core: &Core) -> Result<(), PrepareError> {
-    let missing = missing_files(core) + usize::from(core.state().wal.short_file().is_some());
+    let wal = &core.state().wal;
+    let used = wal.full.iter().chain(&wal.active).map(|file| file.listed_len);
+    let short = used.chain(wal.spares.iter().map(|spare| spare.len)).filter(|len| *len < wal.file_bytes);
+    let missing = missing_files(core) + short.count();
     // The other shards probably lack as many.
     let others = usize::from(core.shards) - 1;
     require_room(core, missing + missing.saturating_sub(1) * others)
@@ -103,7 +107,7 @@ pub(crate) fn advance_ring(core: &Core) -> Result<bool, PrepareError> {
     let has_spares = missing == 0
         && wal.filling.is_none()
         && !wal.spares.is_empty()
-        && wal.spares.iter().all(|spare| spare.filled_to >= spare.len);
+        && wal.spares.iter().all(|spare| spare.filled_to >= wal.file_bytes);
     let unwritten = files_to_retire(wal);
     if has_spares && unwritten.is_empty() && wal.retiring.is_empty() {
         return Ok(true);

@@ -24,7 +24,7 @@ mod due;
 pub(crate) mod erase;
 pub(crate) mod expire;
 pub(crate) mod full_ring;
-pub(crate) mod grow;
+mod grow;
 mod input;
 mod keys;
 mod layout;
@@ -61,7 +61,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
-use crate::maintain::grow::grow_if_due;
+use crate::maintain::grow::grow_spare;
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::purge::{TailPurge, purge_quarantine};
@@ -225,14 +225,13 @@ async fn wait_for_work(core: &Core, micros: u64) {
     tick(core);
 }
 
-/// Keeps WAL space ready: extends a short file, and prepares spare ones.
+/// Keeps spare WAL files ready.
 async fn keep_spares(core: Rc<Core>) {
     while !core.is_stopping() {
         check_space(&core);
-        let grown = grow_if_due(&core).await;
         let step = match wanted_spare(&core) {
-            _ if !matches!(grown, Ok(false)) => grown.map(drop),
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
+            Some(Spare::Short(spare, len)) => grow_spare(&core, spare, len).await,
             Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
             Some(Spare::New) => match require_wal_space(&core) {
                 Ok(()) => prepare_spare(&core).await,
@@ -244,11 +243,14 @@ async fn keep_spares(core: Rc<Core>) {
                 // The ring needs no new file, perhaps because sealing has freed one.
                 core.state_mut().failures.succeeded(Job::Prepare);
                 end_shortage(&core);
-                let retry_us = core.state().wal.growth.failure.as_ref().map_or(u64::MAX, |_| RETRY_AFTER_US);
-                wait_for_work(&core, retry_us.min(core.config.segment.check_interval_ms * 1000)).await;
+                wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
                 continue;
             }
         };
+        if step.is_err() {
+            // A file of the present length may still fit.
+            core.state_mut().wal.growth.written = 0;
+        }
         if !finish_step(&core, Job::Prepare, step).await {
             break;
         }
@@ -343,7 +345,7 @@ async fn finish_step(core: &Core, job: Job, step: Result<(), MaintainError>) -> 
         Ok(()) => {
             let mut state = core.state_mut();
             state.failures.succeeded(job);
-            if state.wal.can_continue() {
+            if !state.wal.spares.is_empty() {
                 state.out_of_space = state.borrows_reserve;
             }
             update_wal_backlog(core, &state);

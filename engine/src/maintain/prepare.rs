@@ -3,9 +3,8 @@
 //! A commit into blocks that were never written also waits for the file system's journal, and takes up to
 //! four times as long. So the WAL *recycles* a dead segment if there is one, and otherwise *prewrites* a new
 //! file with zeros, as fast as commits will need it and the device's budget allows. Appends never wait for
-//! the zeros, because the space is reserved. Large commits and a log that grows flat out get none.
-//!
-//! A [short](crate::wal::growth) WAL gets a spare only when it has to leave its file.
+//! the zeros, because the space is reserved. Large commits, long lingers and a log that
+//! grows flat out get none.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,13 +15,15 @@ use thalweg_io::{AlignedBuf, Durability, FileId, Op, OpenMode, Reply};
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
 use crate::maintain::full_ring::{fail_preparation, wants_extra_file};
+use crate::maintain::grow::target_bytes;
 use crate::maintain::remove::remove_file;
-use crate::maintain::seal::{close_later, is_roll_due, request_roll_by_age};
+use crate::maintain::seal::{close_later, request_roll_by_age};
 use crate::maintain::space::Space;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Estimate, REQUEST_BYTES_MAX, Scheduler};
 use crate::state::{Core, SegmentState, StateCell};
+use crate::wal::growth::Sizing;
 use crate::wal::ring::{Filling, SpareFile};
 
 /// A buffer of zeros, large enough for any request of a zero-fill of `len` bytes.
@@ -96,13 +97,15 @@ async fn make_file(scheduler: &Scheduler, path: PathBuf, len: u64) -> io::Result
 pub(super) enum Spare {
     /// Reuse a dead promoted segment, whose blocks are already written.
     Recycled(FileNumber),
+    /// Extend a short spare file to this length.
+    Short(SpareFile, u64),
     /// Zero-fill a spare file whose blocks are not all written.
     Unfilled(SpareFile),
     /// Create a new file.
     New,
     /// Create a new file that only a [prepared](crate::Log::prepare) log keeps.
     Extra,
-    /// Remove a spare file that is retiring or too short, before anything else.
+    /// Remove a spare file that is retiring, before anything else.
     Retired(FileNumber),
 }
 
@@ -114,6 +117,9 @@ const DEAD_WAIT_MS: u64 = 10_000;
 
 /// A shard that appends more per second needs throughput, which writing each byte twice would halve.
 const PREWRITTEN_BYTES_PER_S_MAX: u64 = 100_000_000;
+
+/// Commits that linger this long would hardly gain by zeros, and their program wants few writes, µs.
+const LONG_LINGER_US: u32 = 100_000;
 
 /// A commit of batches of this size is large on any device.
 const LARGE_BATCH_BYTES: u64 = 128 << 10;
@@ -134,10 +140,11 @@ fn large_commit_bytes(core: &Core, estimate: &Estimate) -> u64 {
 
 /// Whether to write zeros: a program waits for them, or the I/O budget allows it, the commits are small and
 /// their rate is moderate.
-pub(super) fn should_prewrite(core: &Core) -> bool {
+fn should_prewrite(core: &Core) -> bool {
     let (scheduler, budget) = (&core.scheduler, core.scheduler.budget());
     core.state().preparation.is_running()
         || budget.allows_prewriting()
+            && core.config.group.linger_us < LONG_LINGER_US
             && scheduler.commit_bytes() < large_commit_bytes(core, &budget.estimate)
             && scheduler.appended_bytes_per_s() < PREWRITTEN_BYTES_PER_S_MAX
 }
@@ -162,38 +169,32 @@ fn may_fill(core: &Core) -> bool {
 
 /// The next step for the spare files, if the ring needs one.
 pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
-    let state = core.state();
-    let wal = &state.wal;
-    // On a full disk, a short spare is better than none.
-    let is_outgrown =
-        |it: &SpareFile| it.len < wal.file_bytes && !wal.is_short() && !Space::measure(core).is_short;
-    let is_unfit = |it: &&SpareFile| wal.retiring.contains(&it.number) || is_outgrown(it);
-    if let Some(spare) = wal.spares.iter().find(is_unfit) {
+    let (state, len) = (core.state(), target_bytes(core));
+    if let Some(spare) = state.wal.spares.iter().find(|spare| state.wal.retiring.contains(&spare.number)) {
         return Some(Spare::Retired(spare.number));
     }
-    if wal.is_short() {
-        let is_used_up = match wal.short_file() {
-            Some(_) => wal.growth.failure.is_some(),
-            None => wal.active.is_none() || core.scheduler.backpressure.lacks_spare(),
-        };
-        let may_add = wal.spares.is_empty() && wal.files() < core.wal_files_max;
-        return (may_add && (is_used_up || is_roll_due(core))).then_some(Spare::New);
-    }
+    let short =
+        state.wal.spares.iter().filter(|spare| spare.len < len && state.wal.sizing != Sizing::Shrinking);
+    let short = short.max_by_key(|spare| spare.filled_to).map(|spare| Spare::Short(*spare, len));
     let unfilled = state.wal.spares.iter().filter(|spare| spare.filled_to < spare.len);
     let unfilled =
         unfilled.max_by_key(|spare| spare.filled_to).filter(|_| may_fill(core)).copied().map(Spare::Unfilled);
     if state.wal.files() >= core.wal_files_max {
-        return unfilled;
+        return short.or(unfilled);
     }
     if let Some(dead) = state.segments.recyclable().filter(|_| takes_dead(core)) {
         return Some(Spare::Recycled(dead));
+    }
+    if short.is_some() {
+        return short;
     }
     if core.is_closing() {
         // The last appends may need a file, and so does sealing the active one.
         return state.wal.spares.is_empty().then_some(Spare::New);
     }
     // Keep a second spare while the WAL fills quickly.
-    let wanted = 1 + usize::from(!should_prewrite(core) || !state.wal.full.is_empty());
+    let fills_quickly = !should_prewrite(core) || !state.wal.full.is_empty();
+    let wanted = 1 + usize::from(fills_quickly && !state.wal.is_short());
     if state.wal.spares.len() < wanted {
         return Some(Spare::New);
     }
@@ -223,19 +224,14 @@ pub(super) fn awaits_recycling(core: &Core, dead: &SegmentState, ahead: usize) -
         && !Space::measure(core).is_short
 }
 
-/// Adds a file to the WAL ring. A full-size one can be used before it is prewritten.
+/// Adds a file to the WAL ring. It can be used before it is prewritten.
 pub(crate) async fn prepare_spare(core: &Rc<Core>) -> Result<(), MaintainError> {
     let number: FileNumber = core.state_mut().take_file_number();
-    let (len, file_bytes) = (core.state().wal.next_file_bytes(), core.state().wal.file_bytes);
-    let (id, mut filled_to) = make_file(&core.scheduler, core.path(number), len).await?;
-    let added = async {
-        if len < file_bytes {
-            zero_fill(&core.scheduler, id, std::mem::replace(&mut filled_to, len), len).await?;
-        }
-        // Add the file to the manifest before using it, so that recovery detects its loss.
-        Ok::<_, MaintainError>(core.commit_manifest(Change::add_wal_file(number, len, file_bytes)).await?)
-    };
-    if let Err(error) = added.await {
+    let (len, file_bytes) = (target_bytes(core), core.state().wal.file_bytes);
+    let (id, filled_to) = make_file(&core.scheduler, core.path(number), len).await?;
+    // Add the file to the manifest before using it, so that recovery detects its loss.
+    if let Err(error) = core.commit_manifest(Change::add_wal_file(number, len, file_bytes)).await {
+        let error = MaintainError::from(error);
         let _ = core.reactor.run(Op::Close { file: id }).await;
         if !error.is_fatal() {
             remove_file(core, number).await;
@@ -244,10 +240,8 @@ pub(crate) async fn prepare_spare(core: &Rc<Core>) -> Result<(), MaintainError> 
     }
     let mut state = core.state_mut();
     state.wal.spares.push_back(SpareFile { number, id, len, filled_to });
+    state.wal.reach(len);
     state.out_of_space = state.borrows_reserve;
-    drop(state);
-    // A short WAL may have waited for this file to roll.
-    request_roll_by_age(core);
     core.mailbox.wake();
     Ok(())
 }
@@ -299,8 +293,8 @@ pub(super) async fn remove_spare(core: &Rc<Core>, number: FileNumber) -> Result<
     Ok(())
 }
 
-/// Removes a spare file that could not be filled from the ring, because a commit would fail there too.
-async fn discard_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), MaintainError> {
+/// Takes a spare file out of the ring after a write to it has failed, because a commit would fail there too.
+pub(super) async fn discard_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), MaintainError> {
     core.state_mut().wal.spares.retain(|each| each.number != spare.number);
     core.state_mut().wal.retiring.retain(|retiring| *retiring != spare.number);
     // Wake the shard: a commit group may be waiting for a file.
@@ -314,7 +308,7 @@ async fn discard_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), Maintain
 async fn write_zeros(core: &Core, spare: SpareFile) -> io::Result<()> {
     let SpareFile { number, id: file, len, filled_to: mut at } = spare;
     let mut zeros = zeros(len);
-    while at < len && may_fill(core) {
+    while at < len && may_fill(core) && target_bytes(core) <= len {
         core.scheduler.pace_prewriting(len - at, core.state().wal.prewritten_bytes().saturating_sub(at));
         let want = (REQUEST_BYTES_MAX as u64).min(len - at) as usize;
         let permit = core.scheduler.permit(Class::Prewrite, want).await;

@@ -91,20 +91,14 @@ impl Job {
     }
 }
 
-/// Whether the active WAL file is retiring, or its oldest record is old enough to be sealed.
-pub(super) fn is_roll_due(core: &Core) -> bool {
-    let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
-    let wal = &core.state().wal;
-    let is_old = |active: &WalFile| active.batch_bytes > 0 && active.is_old(now_ms, age_max_ms);
-    wal.active.as_ref().is_some_and(|active| is_old(active) || wal.retiring.contains(&active.number))
-}
-
-/// Asks for a new WAL file if that is due.
+/// Asks for a new WAL file when the oldest record in the active one is old enough.
 pub(super) fn request_roll_by_age(core: &Core) {
-    let is_due = is_roll_due(core);
+    let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
     let mut state = core.state_mut();
+    let Some(active) = &state.wal.active else { return };
+    let old = active.batch_bytes > 0 && active.is_old(now_ms, age_max_ms);
     let has_spare = state.wal.spares.iter().any(|spare| !state.wal.retiring.contains(&spare.number));
-    if is_due && has_spare {
+    if (old || state.wal.retiring.contains(&active.number)) && has_spare {
         state.roll_wanted = true;
         core.mailbox.wake();
     }
@@ -187,7 +181,8 @@ fn mark_leaving(core: &Core, job: &mut Job, promoted: bool) {
     let is_short = !promoted && require_space(core, 0).is_err();
     let state = core.state();
     for (file, full) in job.files.iter_mut().zip(&state.wal.full) {
-        file.leaves |= full.len < state.wal.file_bytes;
+        // A small log needs only one spare, and an outgrown file saves no zeros.
+        file.leaves |= full.listed_len < state.wal.file_bytes && !state.wal.spares.is_empty();
         let is_pinned = state.backup.is_pinned(file.number) && !planted(Planted::BackupWalRecycled);
         file.leaves |= promoted || is_short || is_pinned || state.wal.retiring.contains(&file.number);
     }
@@ -450,12 +445,8 @@ async fn adopt_sealed(core: &Rc<Core>, job: &Job, built: &[Built]) {
         } else {
             assert!(!file.is_resized, "a promoted or extended file does not become a spare");
             let filled_to = file.filled_to.max(file.position);
-            state.wal.spares.push_back(SpareFile {
-                number: file.number,
-                id: file.id,
-                len: file.len,
-                filled_to,
-            });
+            let WalFile { number, id, len, .. } = file;
+            state.wal.spares.push_back(SpareFile { number, id, len, filled_to });
         }
     }
 }

@@ -15,29 +15,33 @@ use crate::maintain::seal::close_later;
 use crate::maintain::space::reserve_bytes;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
-use crate::state::{Core, State};
+use crate::state::Core;
 use crate::wal::growth::{END_BYTES, Sizing, first_bytes};
-use crate::wal::ring::WalFile;
 
 /// A log whose segments take as much as this many WAL files keeps its WAL. It would gain little, and its next
 /// run would have to prewrite the files again.
 const LARGE_LOG_FILES: u64 = 4;
-/// A close seals a larger WAL if most of it is padding. Sealing less would make many tiny segments.
-const UNSEALED_BYTES_MAX: u64 = 1 << 20;
+/// A close seals more groups than this if they are mostly padding. With the free space that it keeps, the WAL
+/// would take well over 1 MiB. Sealing less would make many tiny segments.
+const UNSEALED_BYTES_MAX: u64 = 512 << 10;
 
 /// Decides whether the WAL will shrink, and has the background tasks seal its padding away. Call it when a
 /// closing shard has stored its last append.
 pub(crate) fn plan_shrinking(core: &Core) {
     let state = &mut *core.state_mut();
-    let is_large = state.segments.totals().disk_bytes >= LARGE_LOG_FILES * state.wal.file_bytes;
-    if state.wal.sizing != Sizing::ByLoad || is_large {
+    let stored = state.segments.totals().disk_bytes;
+    if state.wal.sizing != Sizing::ByLoad || stored >= LARGE_LOG_FILES * state.wal.file_bytes {
         return;
     }
+    // On a disk that has filled, each partition may need a trim and an idle marker before a segment can be
+    // deleted. Appends leave them half of the last file.
+    let trims = ((2 * BLOCK * state.partitions.len()) as u64).min(stored.next_multiple_of(BLOCK as u64));
     let (reserve, wal) = (reserve_bytes(core, state), &mut state.wal);
     wal.sizing = Sizing::Shrinking;
+    wal.growth.reached = (2 * trims).clamp(first_bytes(wal.file_bytes), wal.file_bytes);
     let used = || wal.full.iter().chain(&wal.active).filter(|file| file.position > 0);
     let batch_bytes: u64 = used().map(|file| file.batch_bytes).sum();
-    let has_space = core.free_bytes() >= reserve + 2 * (batch_bytes + first_bytes(wal.file_bytes));
+    let has_space = core.free_bytes() >= reserve + 2 * (batch_bytes + wal.growth.reached);
     if has_space && wal.unsealed_bytes() > UNSEALED_BYTES_MAX.max(2 * batch_bytes) {
         let unmarked = Vec::from_iter(used().map(|file| file.number).filter(|it| !wal.retiring.contains(it)));
         wal.retiring.extend(unmarked);
@@ -45,17 +49,8 @@ pub(crate) fn plan_shrinking(core: &Core) {
     core.maintain.notify(usize::MAX);
 }
 
-/// The length to which a file is truncated, if that is worthwhile. The rest is for the next run's first
-/// commits, and for the trims and deletions that free a disk which has filled by then.
-fn kept_bytes(state: &State, file: &WalFile) -> Option<u64> {
-    let (used, margin) = (file.position + END_BYTES, state.wal_margin().next_multiple_of(BLOCK as u64));
-    if planted(Planted::ShrinkKeepsNoSpace) {
-        return Some(file.position.max(BLOCK as u64)).filter(|len| *len < file.len && !file.is_resized);
-    }
-    (file.len > used + 3 * margin && !file.is_resized).then_some(used + 2 * margin)
-}
-
-/// Removes the spare files, and truncates the others. Call it after the shard's last group and last task.
+/// Removes all spare files but one, and truncates the others. Call it after the shard's last group and last
+/// task.
 pub(crate) async fn shrink_wal(core: &Rc<Core>) {
     if let Err(error) = shrink(core).await {
         tracing::warn!(shard = core.shard.0, %error, "could not give back the unused space of the WAL");
@@ -63,21 +58,26 @@ pub(crate) async fn shrink_wal(core: &Rc<Core>) {
 }
 
 async fn shrink(core: &Rc<Core>) -> Result<(), MaintainError> {
-    let (spares, lengths, active) = {
-        let state = core.state();
-        let wal = &state.wal;
-        // Until the active file has a header, the other files may be all that shows where the log ends.
-        let active = wal.active.as_ref().filter(|active| active.position > 0 || wal.full.is_empty());
+    let (surplus, lengths, (active, unwritten)) = {
+        let wal = &core.state().wal;
+        // Until a header has recorded recovery's cut, the groups after it must stay intact.
+        let active =
+            wal.active.as_ref().filter(|it| it.position > 0 || wal.full.is_empty() || core.has_clean_wal);
         let Some(active) = active.filter(|_| wal.sizing == Sizing::Shrinking) else { return Ok(()) };
-        let used = wal.full.iter().chain([active]);
-        let lengths = Vec::from_iter(used.filter_map(|it| Some((it.number, it.id, kept_bytes(&state, it)?))));
-        let unwritten =
-            active.filled_to.max(active.position)..kept_bytes(&state, active).unwrap_or(active.len);
-        // A file that is nearly full needs a successor for the trims and deletions.
-        let kept = usize::from(active.position + END_BYTES + state.wal_margin() > active.len);
-        (Vec::from_iter(wal.spares.iter().skip(kept).copied()), lengths, (active.id, unwritten))
+        let mut surplus = Vec::from_iter(wal.spares.iter().copied());
+        surplus.sort_by_key(|spare| (spare.len.min(wal.spare_bytes()), spare.filled_to));
+        let spare = surplus.pop_if(|_| !planted(Planted::ShrinkKeepsNoSpare));
+        // Without a spare, the active file has to take the trims.
+        let free = if spare.is_some() { first_bytes(wal.file_bytes) } else { wal.spare_bytes() };
+        let full = wal.full.iter().map(|file| (file, file.position + END_BYTES));
+        let used = full.chain([(active, active.position + free)]).filter(|(file, _)| !file.is_resized);
+        let used = used.map(|(file, kept)| (file.number, file.id, file.len, kept));
+        let files = used.chain(spare.map(|it| (it.number, it.id, it.len, wal.spare_bytes())));
+        let lengths = files.filter(|(.., len, kept)| kept < len).map(|(file, id, _, kept)| (file, id, kept));
+        let end = active.listed_len.min(active.position + free);
+        (surplus, Vec::from_iter(lengths), (active.id, active.filled_to.max(active.position)..end))
     };
-    let removed = spares.iter().map(|spare| Change::WalFileRemoved(spare.number));
+    let removed = surplus.iter().map(|spare| Change::WalFileRemoved(spare.number));
     let changes =
         removed.chain(lengths.iter().map(|&(file, _, bytes)| Change::WalFileLength { file, bytes }));
     let changes = Vec::from_iter(changes);
@@ -93,16 +93,15 @@ async fn shrink(core: &Rc<Core>) -> Result<(), MaintainError> {
     if !changes.is_empty() {
         core.commit_manifest(changes).await?;
     }
-    for spare in &spares {
+    for spare in &surplus {
         close_later(core, spare.id);
         remove_file(core, spare.number).await;
     }
     truncate().await?;
-    let (file, unwritten) = active;
     if !unwritten.is_empty() {
-        zero_fill(&core.scheduler, file, unwritten.start, unwritten.end).await?;
+        zero_fill(&core.scheduler, active, unwritten.start, unwritten.end).await?;
     }
-    if !spares.is_empty() {
+    if !surplus.is_empty() {
         // After a power cut, the next opening would otherwise keep the spares in quarantine.
         core.reactor.run(Op::SyncDir { path: core.dir.clone() }).await?;
     }

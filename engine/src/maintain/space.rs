@@ -52,7 +52,7 @@ impl Space {
     pub(super) fn measure(core: &Core) -> Space {
         let (state, free_bytes) = (core.state(), core.free_bytes());
         let kept = reserve_bytes(core, &state) + headroom_bytes(core, &state);
-        let file_bytes = state.wal.next_file_bytes();
+        let file_bytes = state.wal.spare_bytes();
         let is_short = state.out_of_space || free_bytes < kept + file_bytes;
         // The WAL has priority: it may need a file during the rewrite, and another soon after.
         Space { free_bytes, reserved_bytes: kept + 2 * file_bytes, is_short }
@@ -88,7 +88,7 @@ pub(super) fn require_space(core: &Core, bytes: u64) -> io::Result<()> {
 /// # Errors
 /// A `StorageFull` error if it may not.
 pub(super) fn require_wal_space(core: &Core) -> io::Result<()> {
-    let file_bytes = core.state().wal.next_file_bytes();
+    let file_bytes = core.state().wal.spare_bytes();
     let Err(error) = require_space(core, file_bytes) else { return Ok(()) };
     let mut state = core.state_mut();
     let left = state.wal.active.as_ref().map_or(0, |active| state.wal.end().saturating_sub(active.position));
@@ -109,9 +109,9 @@ pub(super) fn end_shortage(core: &Core) {
     let mut state = core.state_mut();
     let has_recovered = state.out_of_space
         && !state.borrows_reserve
-        && state.wal.can_continue()
+        && !state.wal.spares.is_empty()
         && !state.failures.is_retrying(Job::Seal)
-        && core.free_bytes() >= reserve_bytes(core, &state) + state.wal.next_file_bytes();
+        && core.free_bytes() >= reserve_bytes(core, &state) + state.wal.spare_bytes();
     if has_recovered {
         state.out_of_space = false;
         drop(state);
@@ -127,10 +127,10 @@ pub(super) fn check_space(core: &Core) {
     let lacks_headroom = headroom > 0 && core.free_bytes() < reserve + headroom;
     state.lacks_headroom = lacks_headroom;
     // Without a spare, the borrowed file may not be allocated yet.
-    let owed = if state.wal.spares.is_empty() { state.wal.next_file_bytes() } else { 0 };
+    let owed = if state.wal.spares.is_empty() { state.wal.spare_bytes() } else { 0 };
     if state.borrows_reserve && core.free_bytes() >= reserve + owed {
         state.borrows_reserve = false;
-        state.out_of_space &= !state.wal.can_continue();
+        state.out_of_space &= state.wal.spares.is_empty();
     }
     let error = state.capacity_error();
     if error.is_none() {

@@ -15,20 +15,25 @@ use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{REQUEST_BYTES_MAX, Scheduler};
 use crate::wal::growth::first_bytes;
 
+/// The number of files in a new WAL ring.
+pub(crate) const WAL_FILES_FIRST: u64 = 2;
 /// The total time that all shards spend zero-filling their new files, µs. That covers the first commits, and
 /// maintenance fills the rest in the background.
 const PREWRITE_US: u64 = 150_000;
 /// The read that measures the device is at most this long.
 const MEASURED_BYTES: u64 = 8 << 20;
+/// The same in a short file. A volume serves such a read from its burst credit, so a longer one would find a
+/// speed that the volume can't keep up, and prewriting at that speed would delay the first commits.
+const SHORT_MEASURED_BYTES: u64 = 128 << 10;
 /// From this speed on, the default settings allow the WAL all the files that a steady load uses, bytes/s.
 const AMPLE_SPEED: u64 = 256 << 20;
-/// The most measurements of a file that one request reads whole.
+/// The most measurements of a short file.
 const TRIALS_MAX: usize = 3;
 const STEP_BYTES: u64 = REQUEST_BYTES_MAX as u64;
 
-/// The number of WAL files in a new shard, and the length of each.
-pub(super) fn first_wal(config: &Config) -> (u64, u64) {
-    if config.keeps_full_wal() { (2, config.file_bytes()) } else { (1, first_bytes(config.file_bytes())) }
+/// The length of a new shard's WAL files.
+pub(super) fn first_file_bytes(config: &Config) -> u64 {
+    if config.keeps_full_wal() { config.file_bytes() } else { first_bytes(config.file_bytes()) }
 }
 
 /// Makes the files of a new shard. The first shard returns the speed at which a WAL file reads back, bytes/s.
@@ -39,16 +44,16 @@ pub(crate) async fn format(
 ) -> io::Result<Option<u64>> {
     reactor.run(Op::CreateDir { path: place.dir.clone() }).await?;
     reactor.run(Op::SyncDir { path: PathBuf::new() }).await?;
-    let (superblock, (files, len)) = (&place.superblock, first_wal(config));
+    let (superblock, len) = (&place.superblock, first_file_bytes(config));
     let mut manifest = Manifest::default();
     let mut changes = vec![
-        Change::NextFile(FileNumber(files)),
+        Change::NextFile(FileNumber(WAL_FILES_FIRST)),
         Change::NextPartition(PartitionId(u32::from(place.shard.0))),
         Change::Floor { sequence: WalSequence(1), group: GroupNumber(1) },
     ];
     let scheduler = Scheduler::offline(reactor.clone());
     let (mut speed, mut until) = (None, None);
-    for number in 0..files {
+    for number in 0..WAL_FILES_FIRST {
         let path = file_path(&place.dir, FileNumber(number));
         // A crash while formatting leaves files that nothing refers to.
         match reactor.run(Op::Remove { path: path.clone() }).await {
@@ -62,7 +67,9 @@ pub(crate) async fn format(
             let filled = reserve(&scheduler, file, 0, len).await?;
             let filled = prewrite(&scheduler, file, filled..len, until).await?;
             if number == 0 && place.shard.0 == 0 {
-                speed = Some(measure_replay(reactor, file, filled.min(MEASURED_BYTES)).await?);
+                let most =
+                    if len < superblock.wal_file_bytes { SHORT_MEASURED_BYTES } else { MEASURED_BYTES };
+                speed = Some(measure_replay(reactor, file, filled.min(most)).await?);
             }
             Ok(())
         };
@@ -105,7 +112,7 @@ async fn prewrite(scheduler: &Scheduler, file: FileId, range: Range<u64>, until:
 /// WAL is measured again.
 async fn measure_replay(reactor: &Reactor, file: FileId, len: u64) -> io::Result<u64> {
     let mut speed = 0;
-    for _ in 0..if len <= STEP_BYTES { TRIALS_MAX } else { 1 } {
+    for _ in 0..if len == SHORT_MEASURED_BYTES { TRIALS_MAX } else { 1 } {
         speed = speed.max(read_speed(reactor, file, len).await?);
         if speed >= AMPLE_SPEED {
             break;

@@ -142,12 +142,12 @@ impl Recovering {
                 let first = read(&self.reactor, file, 0, BLOCK.min(len as usize)).await.ok();
                 let is_blank = first.as_ref().is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
                 let file_bytes = self.place.superblock.wal_file_bytes;
+                let is_wal_length =
+                    (first_bytes(file_bytes)..=file_bytes).contains(&len) && len.is_multiple_of(BLOCK as u64);
                 match first.and_then(|bytes| FileHeader::read(&bytes).ok()) {
                     Some(header) => kind_of(header.directory, header.shard),
                     // A WAL file gets its header with its first commit.
-                    None if is_blank && [file_bytes, first_bytes(file_bytes)].contains(&len) => {
-                        Kind::Leftover
-                    }
+                    None if is_blank && is_wal_length => Kind::Leftover,
                     None => Kind::Unknown,
                 }
             }

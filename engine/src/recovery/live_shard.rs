@@ -360,7 +360,8 @@ impl LiveShard {
                     file_bytes: state.wal.file_bytes,
                 };
                 // Each fetch of a view opens the file itself.
-                state.wal.full.push_back(WalFile::found(number, FileId(u32::MAX), &file, file.file_bytes));
+                let len = file.file_bytes;
+                state.wal.full.push_back(WalFile::found(number, FileId(u32::MAX), &file, len, len));
             }
             state.wal.full.back_mut().into_iter().for_each(|file| file.position = group.end);
             replay_group(&self.place, state, number, group, &truncations)?;

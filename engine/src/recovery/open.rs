@@ -14,7 +14,7 @@ use crate::files::names::file_number;
 use crate::ids::{GroupNumber, ShardId};
 use crate::manifest::{generation_of, is_full};
 use crate::planted::{Planted, planted};
-use crate::recovery::format::{first_wal, format};
+use crate::recovery::format::{WAL_FILES_FIRST, first_file_bytes, format};
 use crate::recovery::leftovers::is_temporary;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
@@ -189,8 +189,7 @@ pub(crate) async fn superblock(reactor: &Reactor, config: &Config) -> Result<Sup
             // Only the marker file and empty folders remain, so the next attempt starts over.
             remove_files(reactor, config).await.map_err(io)?;
             let shards = u64::from(config.shards.unwrap_or(1));
-            let (files, len) = first_wal(config);
-            let needed = shards * files * len;
+            let needed = shards * WAL_FILES_FIRST * first_file_bytes(config);
             Err(OpenError::NoSpace { path: root.clone(), needed, source })
         }
         Err(source) => Err(io(source)),
@@ -340,7 +339,7 @@ mod tests {
         assert!(matches!(error, OpenError::NoSpace { needed, .. } if needed == 8 << 20), "{error}");
         disk.set_capacity(256 << 10);
         let error = OwnedShard::open_on(disk.backend(), config(32 << 20), None).err().unwrap();
-        assert!(matches!(error, OpenError::NoSpace { needed, .. } if needed == 512 << 10), "{error}");
+        assert!(matches!(error, OpenError::NoSpace { needed, .. } if needed == 768 << 10), "{error}");
         disk.set_capacity(1 << 40);
         assert!(empty - disk.free_bytes() < 1 << 20, "files were left");
         OwnedShard::open_on(disk.backend(), config(4 << 20), None).unwrap();

@@ -325,7 +325,7 @@ impl Recovering {
         let version = self.upgrade().await.map_err(io)?;
         mailbox.raise_format_version(version);
         let is_full = self.config.keeps_full_wal() || version < SHORT_WAL_VERSION;
-        state.wal.sizing = if is_full { Sizing::Full } else { Sizing::ByLoad };
+        state.wal.start_sizing(if is_full { Sizing::Full } else { Sizing::ByLoad });
         let began = self.reactor.now();
         let manifest_file = self.resume_manifest(version, state.wal.next_group).await?;
         // That took two syncs with changes of metadata, each of which costs about two commits.
@@ -342,11 +342,13 @@ impl Recovering {
         self.find_unwritten(&mut state.wal);
         let marked = self.scan.groups.last().is_none_or(|group| group.header.is_marker());
         let fresh = self.decision == Decision::Cut { fresh_file: true };
-        if fresh && !(cut.is_none() && self.clear_tail(&state.wal).await.map_err(io)?) {
+        if fresh {
             state.wal.full.extend(state.wal.active.take());
         }
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
-        start_file(&core).await?;
+        if core.state().wal.active.is_none() {
+            start_file(&core).await?;
+        }
         let truncation = match cut {
             Some(_) => Truncation::AtomicAppend,
             None if fresh || report.dropped.is_some() => Truncation::TornWrite,
@@ -454,13 +456,8 @@ pub(crate) fn new_core(
     }
 }
 
-/// Continues in the active WAL file, or starts one. Makes a file if no spare is left.
+/// Gives the shard an active WAL file, making one if no spare is left.
 async fn start_file(core: &Rc<Core>) -> Result<(), RecoverError> {
-    let position = core.state().wal.active.as_ref().map(|active| active.position);
-    if let Some(position) = position {
-        core.state_mut().wal.growth.start = position;
-        return Ok(());
-    }
     if core.state().wal.spares.is_empty() {
         let prepared = prepare_spare(core).await;
         if let Err(error) = prepared {

@@ -11,7 +11,6 @@ use crate::maintain::prepare::zero_fill;
 use crate::manifest::is_full;
 use crate::recovery::recover::Recovering;
 use crate::scheduler::Scheduler;
-use crate::wal::growth::{Sizing, first_bytes};
 use crate::wal::life::Life;
 use crate::wal::ring::WalRing;
 
@@ -29,12 +28,6 @@ impl Recovering {
                 self.reactor.run(Op::Truncate { file: spare.id, len: spare.len }).await?;
                 self.reactor.run(Op::Sync { file: spare.id }).await?;
             }
-        }
-        if let Some(active) = wal.short_file()
-            && self.scan.files.iter().any(|found| found.number == active.number && found.len > active.len)
-        {
-            // A crash has interrupted its growth or its shrinking. The excess only wastes space.
-            let _ = self.reactor.run(Op::Truncate { file: active.id, len: active.len }).await;
         }
         // Fill only after the last group: a failed write could corrupt acknowledged records.
         let used = wal.active.iter().chain(&wal.full).filter(|file| !file.is_resized);
@@ -54,23 +47,6 @@ impl Recovering {
             tracing::info!(shard, bytes, "the WAL files were sparse; their holes are filled");
         }
         Ok(())
-    }
-
-    /// Erases the groups that follow a torn one, if the disk may lack the space for a fresh file. Returns
-    /// whether it did, so that trims and deletions can go on in the same file. None of those groups proves an
-    /// erased one durable, so a crash meanwhile leads to the same cut.
-    pub(super) async fn clear_tail(&self, wal: &WalRing) -> io::Result<bool> {
-        let free_bytes = self.reactor.with_backend(|backend| backend.free_bytes()).unwrap_or(u64::MAX);
-        let is_last = wal.spares.is_empty() && free_bytes < 2 * first_bytes(wal.file_bytes);
-        // A WAL that keeps its full size has had a spare, unless its own appends filled the disk.
-        let is_last = is_last && (wal.sizing != Sizing::Full || wal.short_file().is_some());
-        let file = wal.active.as_ref().filter(|file| is_last && file.number == self.scan.tail.file);
-        let Some(file) = file else { return Ok(false) };
-        match zero_fill(&Scheduler::offline(self.reactor.clone()), file.id, file.position, file.len).await {
-            Err(error) if is_full(&error) => return Ok(false),
-            filled => filled?,
-        }
-        self.reactor.run(Op::Sync { file: file.id }).await.map(|()| true)
     }
 
     /// Records which WAL blocks are allocated but unwritten, so that they can be zero-filled or avoided.

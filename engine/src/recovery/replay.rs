@@ -178,11 +178,8 @@ impl Found<'_> {
                 }
             };
             let (position, since_ms) = ends.get(&index).copied().unwrap_or((BLOCK as u64, header.started_ms));
-            // A crash while a short file grows or shrinks leaves unused bytes after its listed length.
-            let is_short = listed < state.wal.file_bytes && position <= listed && found.footer.is_none();
-            let len = if is_short { found.len.min(listed) } else { found.len };
-            let file = WalFile::found(found.number, found.id, &header, len);
-            let file = WalFile { position, since_ms, is_resized: len != listed, ..file };
+            let file = WalFile::found(found.number, found.id, &header, found.len, listed);
+            let file = WalFile { position, since_ms, ..file };
             if let Some(before) = state.wal.active.replace(file) {
                 state.wal.full.push_back(before);
             }

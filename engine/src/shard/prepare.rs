@@ -34,10 +34,7 @@ pub(super) fn start_preparing(core: &Rc<Core>, reply: Arc<PrepareReply>) {
         return reply.respond(Ok(()));
     }
     let is_first = core.state().preparation.replies.is_empty();
-    // First, because the space that a full-size WAL keeps free is larger.
-    let sizing = std::mem::replace(&mut core.state_mut().wal.sizing, Sizing::Full);
     if is_first && let Err(error) = require_memory(core).and_then(|()| require_ring_space(core)) {
-        core.state_mut().wal.sizing = sizing;
         return reply.respond(Err(error));
     }
     core.state_mut().preparation.replies.push(reply);
@@ -47,7 +44,11 @@ pub(super) fn start_preparing(core: &Rc<Core>, reply: Arc<PrepareReply>) {
         core.reactor.spawn(async move {
             prepare_memory(&task_core).await;
             let result = await_ring(&task_core).await;
-            task_core.state_mut().preparation.end(&result);
+            let mut state = task_core.state_mut();
+            if result.is_ok() {
+                state.wal.sizing = Sizing::Full;
+            }
+            state.preparation.end(&result);
         });
     }
 }

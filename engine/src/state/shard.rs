@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use thalweg_io::shared::RingWriter;
-use thalweg_io::{BLOCK, Clock, Nanos};
+use thalweg_io::{Clock, Nanos};
 
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
@@ -34,7 +34,6 @@ use crate::state::scattered::Scattered;
 use crate::state::segments::Segments;
 use crate::state::view::ViewState;
 use crate::wal::group::Placed;
-use crate::wal::growth::{END_BYTES, step_bytes};
 use crate::wal::ring::WalRing;
 
 /// A file in quarantine, and when it came there by the wall clock.
@@ -156,26 +155,6 @@ impl State {
         let no_file = || self.failures.of(Job::Prepare).filter(|_| !sealable);
         let reason = self.failures.of(Job::Seal).or_else(no_file)?;
         Some(AppendError::WalFull { shard: self.shard, reason })
-    }
-
-    /// The least that a short WAL file keeps free. On a full disk, each partition may need a trim, with its
-    /// idle marker, before a segment can be deleted.
-    pub(crate) fn wal_margin(&self) -> u64 {
-        let trims = (2 * BLOCK * self.partitions.len()) as u64;
-        step_bytes(self.wal.file_bytes).max(trims.min(self.segments.totals().disk_bytes))
-    }
-
-    /// The bytes that a short WAL file should have free: as many as this run has written to it.
-    pub(crate) fn wal_lead(&self) -> u64 {
-        let position = self.wal.active.as_ref().map_or(0, |active| active.position);
-        self.wal_margin().max(position - self.wal.growth.start)
-    }
-
-    /// Whether the active WAL file can grow now, and has fewer than `lead` bytes free.
-    pub(crate) fn is_growth_due(&self, lead: impl FnOnce() -> u64) -> bool {
-        let growth = &self.wal.growth;
-        let file = self.wal.short_file().filter(|_| !growth.is_running && growth.failure.is_none());
-        file.is_some_and(|it| it.len < growth.needed.max(it.position + END_BYTES + lead()))
     }
 
     /// The next partition id of this shard, if any is left; ids of one shard are `shards` apart.

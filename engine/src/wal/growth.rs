@@ -1,89 +1,97 @@
-//! The sizes and the state of a *short* WAL: one whose active file has not grown to `wal.file_bytes` yet.
+//! The lengths of WAL files. A small log has *short* files, which are shorter than `wal.file_bytes`.
 //!
-//! A short WAL keeps no spare file. `maintain/grow.rs` extends it, and `maintain/shrink.rs` shortens it.
+//! `maintain/grow.rs` extends the spare files as the load requires, and `maintain/shrink.rs` shortens them.
 
-use std::sync::Arc;
-
-use thalweg_io::{BLOCK, Nanos};
+use thalweg_io::BLOCK;
 
 use crate::config::{CONTROL_RESERVE, GROUP_OVERHEAD};
-use crate::wal::ring::{WalFile, WalRing};
+use crate::wal::ring::WalRing;
 
 /// The bytes at the end of a file that appends can't use.
 pub(crate) const END_BYTES: u64 = CONTROL_RESERVE + GROUP_OVERHEAD + 2 * BLOCK as u64;
-/// The step of a file of the default size, whose first length is then 512 KiB.
-const STEP_BYTES_MAX: u64 = 216 << 10;
+/// Two such files and the manifest take under 1 MiB.
+const FIRST_BYTES: u64 = 384 << 10;
+/// Each growth multiplies the length by this.
+const FACTOR: u64 = 8;
 
-/// The least that a short file keeps free for appends. It covers a lone caller's commits during a growth.
-pub(crate) fn step_bytes(file_bytes: u64) -> u64 {
-    (file_bytes.saturating_sub(END_BYTES) / 32 + 1).next_multiple_of(BLOCK as u64).min(STEP_BYTES_MAX)
-}
-
-/// The length of a new short file.
+/// The length of a new log's files.
 pub(crate) fn first_bytes(file_bytes: u64) -> u64 {
-    (END_BYTES + 2 * step_bytes(file_bytes)).min(file_bytes)
+    or_full(FIRST_BYTES, file_bytes)
 }
 
-/// Why the active file could not grow.
-pub(crate) struct GrowthFailure {
-    /// None if the disk lacks the space.
-    pub reason: Option<Arc<str>>,
-    pub retry_at: Nanos,
+/// Rounds a length of over half the full size up, because that saves a step.
+fn or_full(len: u64, file_bytes: u64) -> u64 {
+    if 2 * len > file_bytes { file_bytes } else { len }
 }
 
-/// Whether a WAL may be short.
+/// Whether a WAL may have short files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sizing {
-    /// The WAL is short until its load has made a file grow to the full size.
+    /// The files grow with the load.
     #[default]
     ByLoad,
-    /// The WAL always has its full size.
+    /// The files always have the full size.
     Full,
-    /// The shard is closing, and will make its WAL short.
+    /// The shard is closing, and will make its files short.
     Shrinking,
 }
 
-/// The growth of the active file.
+/// How far the files have grown, and the load that makes them grow further.
 #[derive(Default)]
 pub(crate) struct Growth {
-    /// The file's position when the shard opened, or 0 if the file was started later.
-    pub start: u64,
-    /// The length that the next group waits for, or 0.
-    pub needed: u64,
-    /// While this is set, the file must remain the active one.
-    pub is_running: bool,
-    /// Whether a sync of the file is in flight, or has failed. No commit counts as durable then.
-    pub is_syncing: bool,
-    pub failure: Option<GrowthFailure>,
+    /// The length of the longest spare file so far, or the length that a close keeps.
+    pub reached: u64,
+    /// The bytes of groups since the shard opened, or since it last left a file because of its age.
+    pub written: u64,
+    /// Whether the background task has yet to be told that the load requires longer files.
+    pub is_due: bool,
 }
 
 impl WalRing {
-    /// The active file, if it is short.
-    pub(crate) fn short_file(&self) -> Option<&WalFile> {
-        self.active.as_ref().filter(|active| active.len < self.file_bytes)
+    /// Goes on with the lengths that recovery has found.
+    pub(crate) fn start_sizing(&mut self, sizing: Sizing) {
+        // A close leaves the active file as long as its groups need, so a short one says nothing of the load.
+        let active = self.active.iter().map(|file| file.listed_len).filter(|len| *len == self.file_bytes);
+        let lengths = active.chain(self.spares.iter().map(|spare| spare.len));
+        (self.sizing, self.growth.reached) = (sizing, lengths.fold(first_bytes(self.file_bytes), u64::max));
     }
 
     /// The byte at which ordinary groups must end in the active file.
     pub(crate) fn end(&self) -> u64 {
-        self.short_file().map_or(self.file_bytes, |active| active.len)
+        self.active.as_ref().map_or(self.spare_bytes(), |active| active.listed_len)
     }
 
-    /// Whether the WAL gets another file only when it needs one, and then a short one.
+    /// The length that every spare file should have.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        if self.sizing == Sizing::Full { self.file_bytes } else { self.growth.reached }
+    }
+
     pub(crate) fn is_short(&self) -> bool {
-        match self.sizing {
-            Sizing::ByLoad => self.active.is_none() || self.short_file().is_some(),
-            Sizing::Full => false,
-            Sizing::Shrinking => true,
+        self.spare_bytes() < self.file_bytes
+    }
+
+    /// The length of the files that the load requires. It rises when half of that length has been written.
+    pub(crate) fn required_bytes(&self) -> u64 {
+        let mut len = first_bytes(self.file_bytes);
+        while len < self.file_bytes && self.growth.written >= len / 2 {
+            len = or_full(FACTOR * len, self.file_bytes);
+        }
+        len
+    }
+
+    /// Records that a spare file has `len` bytes, so that the next ones get as many.
+    pub(crate) fn reach(&mut self, len: u64) {
+        if self.sizing != Sizing::Shrinking {
+            self.growth.reached = self.growth.reached.max(len);
         }
     }
 
-    /// The length of the next new file.
-    pub(crate) fn next_file_bytes(&self) -> u64 {
-        if self.is_short() { first_bytes(self.file_bytes) } else { self.file_bytes }
-    }
-
-    /// Whether groups can go on beyond the active file's end, in a spare or because the file can grow.
-    pub(crate) fn can_continue(&self) -> bool {
-        !self.spares.is_empty() || self.short_file().is_some() && self.growth.failure.is_none()
+    /// Adds a group of `bytes` to the load.
+    pub(crate) fn count_written(&mut self, bytes: u64) {
+        if self.is_short() {
+            let before = self.required_bytes();
+            self.growth.written += bytes;
+            self.growth.is_due |= self.required_bytes() > before;
+        }
     }
 }

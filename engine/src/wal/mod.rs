@@ -1,5 +1,5 @@
 //! The write-ahead log of one shard: a small ring of zero-filled, recycled files that hold commit groups in
-//! order of arrival. It makes commits cheap, and holds only recent records. A small log has one short file.
+//! order of arrival. It makes commits cheap, and holds only recent records. A small log has short files.
 
 pub(crate) mod control;
 pub(crate) mod decide;

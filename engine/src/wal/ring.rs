@@ -1,5 +1,6 @@
 //! The ring of WAL files: one active, some full and waiting to be sealed, some spare.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use thalweg_io::{BLOCK, FileId};
@@ -37,11 +38,11 @@ impl SpareFile {
     }
 }
 
-/// The spare file that is being filled with zeros.
+/// The spare file that is being extended or filled with zeros.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filling {
     pub number: FileNumber,
-    /// A write of zeros, or its sync, is in flight. The file must not be used until that completes.
+    /// An extension, a write of zeros or a sync is in flight. The file must not be used until that completes.
     pub writing: bool,
     /// The WAL is waiting to make this file the active one.
     pub wanted: bool,
@@ -57,8 +58,9 @@ pub(crate) struct WalFile {
     pub first_group: GroupNumber,
     /// The next byte to write, a multiple of 4,096.
     pub position: u64,
-    /// The bytes available for groups: fewer than usual in a short file, and more if the file was extended
-    /// for a large group.
+    /// The length that the manifest requires.
+    pub listed_len: u64,
+    /// The bytes available for groups: more than listed if the file was extended for a large group.
     pub len: u64,
     /// As [`SpareFile::filled_to`], when it became the active file.
     pub filled_to: u64,
@@ -89,7 +91,13 @@ pub(crate) struct WalFile {
 
 impl WalFile {
     /// A file of `len` bytes that was found on the disk, before its groups are replayed.
-    pub(crate) fn found(number: FileNumber, id: FileId, header: &FileHeader, len: u64) -> WalFile {
+    pub(crate) fn found(
+        number: FileNumber,
+        id: FileId,
+        header: &FileHeader,
+        len: u64,
+        listed_len: u64,
+    ) -> WalFile {
         WalFile {
             number,
             id,
@@ -97,18 +105,19 @@ impl WalFile {
             salt: header.salt,
             first_group: header.first_group,
             position: BLOCK as u64,
+            listed_len,
             len,
             filled_to: u64::MAX,
             touched: Vec::new(),
             created: Vec::new(),
             last_atomic: 0,
             since_ms: header.started_ms,
-            seal_at_ms: if len > header.file_bytes { i64::MIN } else { i64::MAX },
+            seal_at_ms: if len > listed_len { i64::MIN } else { i64::MAX },
             batch_bytes: 0,
             batches: 0,
             large_writes_ns: 0,
             was_busy: false,
-            is_resized: len != header.file_bytes,
+            is_resized: len != listed_len,
             has_truncated: false,
             is_corrupt: false,
         }
@@ -166,10 +175,18 @@ impl WalRing {
         self.active.as_ref().is_some_and(|active| room(active) || planted(Planted::WalFileOverfilled))
     }
 
-    /// Takes the spare file with the most written blocks. None while a write of zeros to it is in flight.
+    /// The length of the file in which a request that does not fit now would come first.
+    pub(crate) fn empty_bytes(&self) -> u64 {
+        // Recovery would miss a file of the sequence that has no header, so the WAL never leaves an empty one.
+        let unused = self.active.as_ref().filter(|active| active.position == 0);
+        let spare = || self.spares.iter().map(|spare| spare.len).max();
+        unused.map(|active| active.listed_len).or_else(spare).unwrap_or(self.spare_bytes())
+    }
+
+    /// Takes the longest spare file with the most written blocks. None while a write to it is in flight.
     fn take_spare(&mut self) -> Option<SpareFile> {
-        let unwritten = |(_, spare): &(usize, &SpareFile)| self.file_bytes.saturating_sub(spare.filled_to);
-        let (index, spare) = self.spares.iter().enumerate().min_by_key(unwritten)?;
+        let rank = |(_, spare): &(usize, &SpareFile)| Reverse((spare.len, spare.filled_to.min(spare.len)));
+        let (index, spare) = self.spares.iter().enumerate().min_by_key(rank)?;
         if let Some(filling) = self.filling.as_mut().filter(|filling| filling.number == spare.number) {
             filling.wanted = true;
             if filling.writing {
@@ -182,17 +199,16 @@ impl WalRing {
 
     /// The written blocks that lie ahead of the next group, bytes.
     pub(crate) fn prewritten_bytes(&self) -> u64 {
-        let active =
-            self.active.iter().map(|it| it.filled_to.min(self.file_bytes).saturating_sub(it.position));
-        active.chain(self.spares.iter().map(|spare| spare.filled_to.min(self.file_bytes))).sum()
+        let active = self.active.iter().map(|it| it.filled_to.min(it.listed_len).saturating_sub(it.position));
+        active.chain(self.spares.iter().map(|spare| spare.filled_to.min(spare.len))).sum()
     }
 
-    /// Whether the active file has used up its written blocks long before its end, while most of a spare is
-    /// written.
+    /// Whether the active file has used up its written blocks long before the end of a full-size file, while a
+    /// spare has written blocks for half of its length.
     pub(crate) fn has_better_spare(&self) -> bool {
-        let is_used_up = |it: &WalFile| it.position >= it.filled_to && it.position < self.file_bytes / 4 * 3;
-        let is_ready = |it: &SpareFile| it.filled_to >= self.file_bytes / 2;
-        self.active.as_ref().is_some_and(is_used_up) && self.spares.iter().any(is_ready)
+        let is_used_up = |it: &&WalFile| it.position >= it.filled_to && it.position < self.file_bytes / 4 * 3;
+        let Some(active) = self.active.as_ref().filter(is_used_up) else { return false };
+        self.spares.iter().any(|spare| spare.filled_to >= active.listed_len / 2)
     }
 
     /// Whether `number` is being filled with zeros.
@@ -201,13 +217,9 @@ impl WalRing {
     }
 
     /// Makes a spare file the active one, in a new generation, and queues the old active file for sealing.
-    /// Returns false if no spare is ready, or the active file is growing.
+    /// Returns false if no spare is ready.
     pub(crate) fn roll(&mut self, salt: u64, now_ms: i64) -> bool {
-        if self.growth.is_running {
-            return false;
-        }
         let Some(spare) = self.take_spare() else { return false };
-        self.growth = Growth::default();
         if let Some(mut active) = self.active.take() {
             let active_ms = u64::try_from(now_ms.saturating_sub(active.since_ms)).unwrap_or(0);
             active.was_busy = active.large_writes_ns > active_ms.saturating_mul(1_000_000) / BUSY_ONE_IN;
@@ -220,6 +232,7 @@ impl WalRing {
             salt,
             first_group: self.next_group,
             position: 0,
+            listed_len: spare.len,
             len: spare.len,
             filled_to: spare.filled_to,
             touched: Vec::new(),

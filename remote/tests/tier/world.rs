@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use thalweg::internal::with_full_wal;
 use thalweg::{
     Config, Engine, Offset, Partition, PartitionConfig, PartitionInfo, ReadFrom, Record, Retention,
 };
@@ -117,8 +116,7 @@ impl World {
         config.segment.check_interval_ms = 10;
         config.segment.dedicated_bytes_min = 64 << 10;
         (self.adjust)(&mut config);
-        // A file that has just grown may be sealed early, at a moment that a test does not expect.
-        self.engine = Some(Engine::open(with_full_wal(config)).unwrap());
+        self.engine = Some(Engine::open(config).unwrap());
     }
 
     pub(crate) fn start(&mut self, takes_over: bool) -> Result<(), StartError> {

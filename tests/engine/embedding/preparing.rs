@@ -4,7 +4,6 @@ use std::process::Command;
 
 use thalweg::config::BackendSetting;
 use thalweg::detail::PrepareError;
-use thalweg::internal::with_full_wal;
 use thalweg::{AppendError, Config, Engine, Partition, ReadFrom, ShardStats};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on};
@@ -20,10 +19,7 @@ struct World {
 
 impl World {
     fn new(shards: u16, latency_us: u64) -> World {
-        World::with(Config::new("data").with_shards(shards), latency_us)
-    }
-
-    fn with(mut config: Config, latency_us: u64) -> World {
+        let mut config = Config::new("data").with_shards(shards);
         (config.wal.file_bytes, config.cache.bytes) = (4 * MIB, 20 * MIB);
         let mut host = Sim::new(config, 1);
         let (latency_ns_min, latency_ns_max) = (latency_us * 950, latency_us * 1050);
@@ -90,7 +86,7 @@ fn a_log_that_grows_flat_out_gets_no_zeros_and_small_commits_get_them_again() {
 fn a_prepared_log_writes_no_zeros_beside_its_first_appends_and_stays_prepared() {
     let mut world = World::new(1, 500);
     block_on(world.host.pause(2000));
-    assert_eq!(world.stats().wal_files, 1, "an unprepared log stays small");
+    assert_eq!(world.stats().wal_files, 2, "an unprepared log stays small");
     world.prepare().unwrap();
     for life in 0..3 {
         block_on(world.host.pause(5000));
@@ -157,7 +153,7 @@ fn a_disk_without_room_for_the_ring_loses_none_and_takes_appends() {
         matches!(error, PrepareError::NoSpace { needed_bytes, .. } if needed_bytes >= 32 * MIB),
         "{error}"
     );
-    assert_eq!(world.stats().wal_files, 1);
+    assert_eq!(world.stats().wal_files, 2);
     world.append(10, 1, 100);
     world.host.disk.set_capacity(100 * MIB);
     world.prepare().unwrap();
@@ -166,8 +162,7 @@ fn a_disk_without_room_for_the_ring_loses_none_and_takes_appends() {
 #[test]
 fn a_failed_file_fails_only_the_call() {
     for (errno, text) in [(28, "no space to prepare"), (5, "Input/output error")] {
-        // The fault is for an added file. A short file would meet it when it grows, and retry.
-        let mut world = World::with(with_full_wal(Config::new("data").with_shards(2)), 100);
+        let mut world = World::new(2, 100);
         world.host.disk.fail_next(OpKind::Allocate, "shard-1", errno);
         let error = world.prepare().unwrap_err().to_string();
         assert!(error.starts_with("shard 1") && error.contains(text), "{error}");
@@ -209,7 +204,7 @@ fn a_small_log_whose_first_file_is_unwritten_is_prepared_in_four_mebibytes() {
         let directory = Directory::new();
         let mut config = Config::small(directory.path());
         config.threads.backend = backend;
-        Engine::open(with_full_wal(config.clone())).unwrap().close().unwrap();
+        Engine::open(config.clone()).unwrap().close().unwrap();
         // As a slow disk leaves them.
         for number in 0..2 {
             let path = directory.path().join(format!("shard-0/{number:016x}.log"));

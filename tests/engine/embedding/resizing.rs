@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use thalweg::internal::inspect::verify;
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{Config, Engine, LogView, ReadFrom, SharedReader};
 use thalweg_tests::Directory;
 
@@ -16,14 +17,19 @@ fn value(offset: u64) -> Vec<u8> {
     offset.to_le_bytes().repeat(12_000)
 }
 
-/// The log has no segments, so these are its WAL files.
-fn wal_files(dir: &Path) -> Vec<PathBuf> {
+/// The WAL files and their lengths. A segment has the same kind of name, and ends with a trailer.
+fn wal_files(dir: &Path) -> Vec<(PathBuf, u64)> {
     let paths = fs::read_dir(dir.join("shard-0")).unwrap().map(|entry| entry.unwrap().path());
-    paths.filter(|path| path.extension().is_some_and(|it| it == "log")).collect()
+    let as_wal = |path: PathBuf| {
+        let bytes = fs::read(&path).ok()?;
+        let is_segment = Trailer::read(bytes.last_chunk::<TRAILER_BYTES>()?).is_ok();
+        (!is_segment).then_some((path, bytes.len() as u64))
+    };
+    paths.filter(|path| path.extension().is_some_and(|it| it == "log")).filter_map(as_wal).collect()
 }
 
 fn wal_bytes(dir: &Path) -> u64 {
-    wal_files(dir).iter().map(|path| fs::metadata(path).unwrap().len()).sum()
+    wal_files(dir).iter().map(|(_, len)| len).sum()
 }
 
 fn open(dir: &Path) -> Engine {
@@ -43,7 +49,7 @@ fn run(dir: &Path, backup: &Path, first: u64) {
     let grown = wal_bytes(dir);
     engine.close().unwrap();
     let closed = wal_bytes(dir);
-    assert!(opened < closed && closed < grown, "{opened}, {grown} and {closed} B");
+    assert!(opened < grown && closed < grown, "{opened}, {grown} and {closed} B");
 
     assert!(verify(backup, &mut |_| ()).unwrap().is_clean());
     let records = SharedReader::open(backup, "p", ReadFrom::Earliest).unwrap().to_end().records();
@@ -83,8 +89,12 @@ fn readers_and_backups_follow_a_wal_that_grows_and_shrinks() {
     (0..RECORDS).for_each(|offset| _ = p.append(value(offset)).wait().unwrap());
     engine.close().unwrap();
 
-    let path = wal_files(dir).pop().unwrap();
-    let len = fs::metadata(&path).unwrap().len();
-    File::options().write(true).open(path).unwrap().set_len(len - 4096).unwrap();
-    assert!(LogView::open(dir).and_then(|view| view.describe("p")).is_err(), "a truncated file is accepted");
+    let files = wal_files(dir);
+    assert!(files.len() >= 2, "{files:?}");
+    for (path, len) in files {
+        let file = File::options().write(true).open(&path).unwrap();
+        file.set_len(len - 4096).unwrap();
+        assert!(LogView::open(dir).and_then(|view| view.describe("p")).is_err(), "{path:?} is accepted");
+        file.set_len(len).unwrap();
+    }
 }

@@ -26,20 +26,8 @@ pub(super) struct Threadless {
 }
 
 impl Threadless {
-    fn config() -> Config {
-        Config { shards: Some(SHARDS), ..super::config() }
-    }
-
-    /// A disk with an empty log whose WAL files have their full size, so that a short test meets no growth.
-    pub(super) fn disk_with_full_wal() -> SimDisk {
-        let disk = SimDisk::with_options(1, SimOptions::kind());
-        let reactor = Reactor::new(disk.backend()).erased();
-        reactor.block_on(superblock(&reactor, &Config { full_wal: true, ..Threadless::config() })).unwrap();
-        disk
-    }
-
     pub(super) fn open(disk: &SimDisk) -> Threadless {
-        let config = Arc::new(Threadless::config());
+        let config = Arc::new(Config { shards: Some(SHARDS), ..super::config() });
         let reactor = Reactor::new(disk.backend()).erased();
         let superblock = reactor.block_on(superblock(&reactor, &config)).unwrap();
         drop(reactor);

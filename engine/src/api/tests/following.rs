@@ -217,7 +217,7 @@ fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks_of_eac
 
 #[test]
 fn a_follower_with_the_page_gets_each_acknowledged_group_with_about_one_read() {
-    let disk = Threadless::disk_with_full_wal();
+    let disk = SimDisk::with_options(1, SimOptions::kind());
     let (mut log, partitions) = open_log(&disk);
     let (mut observer, page) = (Observer::new(&disk, 0), new_page(&log, 1));
     let mut view = observer.open(&disk, Some(page.clone()));

@@ -57,10 +57,7 @@ struct Stage {
 
 impl Stage {
     fn new(has_timestamps: bool) -> Stage {
-        Stage::on(SimDisk::with_options(1, SimOptions::kind()), has_timestamps)
-    }
-
-    fn on(disk: SimDisk, has_timestamps: bool) -> Stage {
+        let disk = SimDisk::with_options(1, SimOptions::kind());
         let (writer, time) = (Some(open_log(&disk)), Rc::new(Cell::new(0)));
         let mut view = resume(&disk, time.clone(), new_contents(&disk));
         view.refresh().unwrap();
@@ -149,7 +146,7 @@ fn a_follower_of_a_busy_log_reads_little_more_than_the_new_bytes() {
     let (groups, mut least_bytes) = (80, u64::MAX);
     // What a burst costs depends on where it falls between two polls.
     for pause_ms in 0..10 {
-        let mut stage = Stage::on(Threadless::disk_with_full_wal(), true);
+        let mut stage = Stage::new(true);
         stage.append(100);
         stage.delay_ms();
         stage.run(pause_ms);

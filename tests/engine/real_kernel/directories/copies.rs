@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use thalweg::internal::inspect::{repair, verify};
-use thalweg::internal::with_full_wal;
 use thalweg::{AppendError, Config, ControlError, Engine, Offset, OpenError, OwnedShard, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_tests::files::groups;
@@ -153,7 +152,7 @@ fn files_that_the_engine_did_not_write_stay() {
 #[test]
 fn a_sparse_copy_gets_its_wal_preallocated_again() {
     let dir = tempfile::tempdir().unwrap();
-    let config = with_full_wal(config(dir.path(), 1));
+    let config = config(dir.path(), 1);
     let records = write(&config, 10, 10);
     let files = [0, 1].map(|n| dir.path().join(format!("shard-0/000000000000000{n}.log")));
     let allocated = |path: &PathBuf| fs::metadata(path).unwrap().blocks() * 512;

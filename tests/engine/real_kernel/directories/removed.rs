@@ -5,16 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use thalweg::config::BackendSetting;
-use thalweg::internal::with_full_wal;
-use thalweg::{AppendError, Config, Engine, OwnedShard, PartitionConfig};
+use thalweg::{AppendError, Engine, OwnedShard, PartitionConfig};
 
-use crate::real_kernel::directories;
-
-/// Only a change to the spare file needs a WAL that has one.
-fn config(root: &Path, words: &str) -> Config {
-    let config = directories::config(root, 1);
-    if words.starts_with("1.log") { with_full_wal(config) } else { config }
-}
+use crate::real_kernel::directories::config;
 
 /// The first file of shard 0 whose name contains `part`.
 fn file(root: &Path, part: &str) -> PathBuf {
@@ -60,7 +53,7 @@ fn halted(error: &AppendError, words: &str) {
 
 fn append_until_halted((change, words): Change, backend: BackendSetting) {
     let dir = tempfile::tempdir().unwrap();
-    let mut config = config(&dir.path().join("data"), words);
+    let mut config = config(&dir.path().join("data"), 1);
     config.threads.backend = backend;
     // The other background jobs must not be what finds it.
     config.segment.check_interval_ms = 3_600_000;
@@ -94,7 +87,7 @@ fn appends_stop_when_a_file_or_folder_is_gone() {
 fn close_reports_it_at_once() {
     for (change, words) in CHANGES {
         let dir = tempfile::tempdir().unwrap();
-        let config = config(&dir.path().join("data"), words);
+        let config = config(&dir.path().join("data"), 1);
         let shard = OwnedShard::open(config.clone()).unwrap();
         change(&config.data_dir);
         halted(&shard.close().unwrap_err(), words);

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use thalweg::Config;
 use thalweg::config::CommitSetting;
-use thalweg::internal::with_full_wal;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
@@ -71,8 +70,6 @@ fn run(mount: &Mount, seed: u64) -> Result<Seen, Stopped> {
         config.threads.backend = backend(seed + nth);
         config.commit.strategy =
             [CommitSetting::Dsync, CommitSetting::WriteThenSync][(seed + nth) as usize / 2 % 2];
-        // Files that have grown are often left too empty to be promoted, so some runs start with full ones.
-        let config = if nth == 0 && shards(seed) > 1 { with_full_wal(config) } else { config };
         let opened = Opened::open(config).map_err(|error| Stopped::Halted(error.to_string()))?;
         let mut life = Life::new(opened, &mut history, &moment);
         match nth {

@@ -8,7 +8,6 @@ use thalweg::internal::manifest::{SegmentKind, decode_edit};
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::internal::wal::file_header::FileHeader;
 use thalweg::internal::wal::group::GroupHeader;
-use thalweg::internal::with_full_wal;
 use thalweg::{Config, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -43,7 +42,7 @@ impl Image {
     /// Segments of every kind, a WAL with several groups in two files. `marked` ends it with a
     /// marker; else it ends with the last acknowledged group.
     pub(crate) fn new(marked: bool) -> Image {
-        let mut config = with_full_wal(config());
+        let mut config = config();
         if !marked {
             config.wal.idle_marker_delay_us = u32::MAX;
         }

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use thalweg::internal::inspect::{Lost, RepairReport, VerifyReport};
 use thalweg::internal::segment::decode_footer;
-use thalweg::internal::wal::group::GroupHeader;
-use thalweg::internal::with_full_wal;
 use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
@@ -442,28 +440,23 @@ fn a_second_repair_counts_only_new_losses() {
 
 #[test]
 fn the_offsets_of_a_corrupt_batch_in_an_extended_file_are_not_reused() {
-    let mut config = with_full_wal(with_high_limit());
-    config.segment.promote_partitions_max = 0;
+    let mut config = with_high_limit();
+    config.segment.check_interval_ms = 60_000;
     let disk = SimDisk::with_options(7, SimOptions::kind());
     let (mut model, mut next_id) = (Model::new(), 1);
     let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
     life.create("a", PartitionConfig::default());
     assert!(life.pump());
-    // The extended file must stay in the WAL, so sealing gets no file.
-    disk.plan(FaultRule::new(OpKind::Open, Effect::Error(EIO)).on(".tmp").always());
     // More records than a file of the usual length could hold.
     life.append("a", 50_000, 8);
     // An idle shard records that its last group is durable.
     assert!(life.pump() && life.settle(100_000));
-    disk.clear_faults();
     disk.kill();
     drop(life);
     let image = Image { disk, model, config };
-    let is_large = |(_, groups): &(PathBuf, Vec<GroupHeader>)| groups.iter().any(|it| it.len > 500_000);
-    let (path, groups) = image.wal().into_iter().find(is_large).expect("the extended file");
-    let at = groups.last().unwrap().position;
+    let (path, at) = groups(&image);
     for byte in [20, 500_000] {
-        let (report, _) = check(&image, |disk| disk.flip_bit(&path, (at + byte) * 8));
+        let (report, _) = check(&image, |disk| disk.flip_bit(&path, (at[at.len() - 1] + byte) * 8));
         assert!(names(&report, "a", 49_999), "{report:?}");
     }
 }

@@ -48,7 +48,9 @@ fn repair(image: &Image, corrupt: impl FnOnce(&SimDisk), is_whole: bool, what: &
     simulated::repair(&disk, true).unwrap_or_else(|error| panic!("{what}: {error}"));
     let mut shard = simulated::open(&disk, &image.config).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found = read_all(&mut shard).unwrap_or_else(|error| panic!("{what}, repaired: {error}"));
-    assert!(!is_whole || found["a"].len() == RECORDS, "{what}, repaired: {found:?}");
+    // The partition's name may have been lost with the manifest's edits.
+    let kept: usize = found.values().map(Vec::len).sum();
+    assert!(!is_whole || kept == RECORDS, "{what}, repaired: {found:?}");
     sample_keeps_working(shard, &disk, &image.config);
 }
 

@@ -15,7 +15,7 @@ type Run = (u64, usize);
 /// WAL files that are long enough to grow in several steps.
 pub(crate) fn with_long_files() -> Config {
     let mut config = config();
-    (config.wal.file_bytes, config.limits.batch_bytes_max) = (4 << 20, 1 << 20);
+    (config.wal.file_bytes, config.limits.batch_bytes_max) = (8 << 20, 1 << 20);
     config.segment.check_interval_ms = 200;
     config
 }
@@ -85,8 +85,8 @@ fn sweep(base: &SimDisk, promised: &Model, runs: &[Run]) {
 
 #[test]
 pub(crate) fn a_cut_while_the_wal_grows_or_shrinks_loses_nothing() {
-    // The first run outgrows its file, and the second has a batch that does not fit what is left.
-    let (runs, mut resizes) = ([(5, 50_000), (1, 300_000)], Resizes::default());
+    // The first run outgrows its file, and the second has a batch that fits no file.
+    let (runs, mut resizes) = ([(7, 50_000), (1, 400_000)], Resizes::default());
     run_each(&runs, &SimDisk::new(1), &mut Model::new(), &mut resizes).expect("the power stays on");
     assert!(resizes.grown >= 2 && resizes.shrunk >= 1, "{resizes:?}");
     sweep(&SimDisk::new(1), &Model::new(), &runs);
@@ -99,7 +99,7 @@ fn a_cut_while_a_close_seals_the_padding_away_loses_nothing() {
         simulated::verify(disk).unwrap().segments
     };
     let (base, mut promised) = (SimDisk::new(1), Model::new());
-    assert_eq!(segments_after((251, 100), &base, &mut promised), 0);
-    assert_eq!(segments_after((3, 100), &base.snapshot(), &mut promised.clone()), 1);
+    assert_eq!(segments_after((199, 100), &base, &mut promised), 1);
+    assert_eq!(segments_after((3, 100), &base.snapshot(), &mut promised.clone()), 2);
     sweep(&base, &promised, &[(3, 100)]);
 }

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use thalweg::internal::wal::group::GroupHeader;
-use thalweg::internal::with_full_wal;
 use thalweg::{Config, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SECTOR, SimDisk, SimOptions, Undecided};
@@ -192,7 +191,7 @@ fn groups_in_flight_are_kept_in_order_or_not_at_all() {
 fn the_first_of_several_in_flight_missing_drops_the_rest() {
     let mut found = 0;
     for seed in 0..60 {
-        let config = with_full_wal(pipelined());
+        let config = pipelined();
         let disk = SimDisk::with_options(seed, SimOptions::strict());
         let (mut model, mut next_id) = (Model::new(), 1);
         let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();

@@ -64,8 +64,8 @@ const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::PreviousFromStaleFile, regressions::a_wal_file_from_before_a_cut_does_not_continue_the_log),
     (Planted::GrowthNotInManifest, corruption::resizing::a_truncated_or_missing_short_file_is_refused),
     (Planted::ShrunkBeforeManifest, power_cuts::resizing::a_cut_while_the_wal_grows_or_shrinks_loses_nothing),
-    (Planted::ZerosOverCommits, resizing::late_zeros_of_a_growth_overwrite_no_commit),
-    (Planted::ShrinkKeepsNoSpace, resizing::a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills),
+    (Planted::GrowingFileUsed, resizing::commits_wait_for_a_spare_file_that_is_growing),
+    (Planted::ShrinkKeepsNoSpare, resizing::a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills),
 ];
 /// The search for each of these bugs tries this seed first. If a change of the engine has outdated the seed,
 /// the search goes on from 0 and prints a new one.

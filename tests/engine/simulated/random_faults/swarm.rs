@@ -72,7 +72,7 @@ pub(crate) enum Kind {
     Shards,
     /// Callers commit on their own threads while the shard is idle.
     Callers,
-    /// WAL files that stay short through several restarts. `SmallWal` overrides it.
+    /// WAL files that are long enough to start short. `SmallWal` overrides it.
     LongWal,
     /// It is a world of replicas. No seed draws this.
     Replicas,
@@ -164,7 +164,7 @@ impl Swarm {
         if SimRandom::new(seed, "callers").chance(0.5) {
             on.insert(Kind::Callers);
         }
-        if SimRandom::new(seed, "long WAL").chance(0.3) {
+        if SimRandom::new(seed, "long WAL").chance(0.5) {
             on.insert(Kind::LongWal);
         }
         Swarm { seed, on, steps, levels }
@@ -246,9 +246,8 @@ impl Swarm {
     fn wal_file_bytes(&self) -> u64 {
         match (self.has(Kind::SmallWal), self.has(Kind::LongWal)) {
             (true, _) => 112 << 10,
-            // A world of backups has to fill several files.
-            (false, true) if !self.has(Kind::Backups) => 1 << 20,
-            (false, _) => 256 << 10,
+            (false, true) => 768 << 10,
+            (false, false) => 256 << 10,
         }
     }
 

@@ -1,7 +1,6 @@
 //! Bytes that come back other than they were written.
 
 use thalweg::internal::record::check_batch;
-use thalweg::internal::with_full_wal;
 use thalweg::{FetchError, Offset, Partition, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -92,7 +91,7 @@ fn batch_of(bytes: &[u8], partition: &Partition) -> (usize, Vec<u8>) {
 #[test]
 fn the_batch_of_another_partition_is_never_sealed() {
     for others_bytes in [2000, 1000, 500] {
-        let mut config = with_full_wal(small());
+        let mut config = small();
         config.cache.bytes = 1 << 19;
         config.segment.promote_partitions_max = 0;
         let mut host = Sim::new(config, 1);

@@ -1,6 +1,5 @@
 //! Operations that fail.
 
-use thalweg::internal::with_full_wal;
 use thalweg::{Ack, AppendError, ControlError, FetchError, Offset, PartitionConfig, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_tests::files::logs;
@@ -109,7 +108,7 @@ fn files_that_an_edit_replaced_stay_until_that_edit_is_stored() {
 fn what_is_dropped_is_said_once_and_recorded_or_the_log_does_not_open() {
     let (mut said, mut failed) = (0, 0);
     for seed in 0..40 {
-        let mut host = Sim::new(with_full_wal(small()), seed);
+        let mut host = Sim::new(small(), seed);
         block_on(async {
             host.open().await;
             let p = host.create("p").await;

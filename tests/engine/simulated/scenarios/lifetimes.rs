@@ -77,7 +77,8 @@ impl Outcome {
 impl Mixed {
     /// Returns a log that has reached its retention.
     fn open(iops: u64, busy_partitions: u64, kept: Kept) -> Mixed {
-        let mut config = Config::new("data");
+        // The tests count in whole files, from the start.
+        let mut config = thalweg::internal::with_full_wal(Config::new("data"));
         (config.wal.file_bytes, config.cache.bytes) = (FILE_BYTES, 4 * FILE_BYTES);
         config.group.bytes_max = config.group.bytes_max.min(1 << 20);
         config.limits.batch_bytes_max = 1 << 20;

@@ -279,7 +279,8 @@ fn a_read_of_a_segment_costs_what_it_returns() {
     // The blocks of one append of 1,000 records.
     const APPEND_BYTES: u64 = 116 << 10;
     block_on(async {
-        let mut config = small();
+        // The records stay in one WAL file until the test seals it.
+        let mut config = thalweg::internal::with_full_wal(small());
         (config.limits.batch_bytes_max, config.group.bytes_max) = (128 << 10, 128 << 10);
         (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 2 << 20);
         let mut host = Sim::new(config, 1);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use thalweg::internal::inspect::InspectError;
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
-use thalweg::internal::with_full_wal;
 use thalweg::internal::{PartitionExt, RemoteFetch, RemoteLog};
 use thalweg::{FetchError, FetchOptions, Offset, PartitionConfig, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
@@ -141,7 +140,7 @@ fn a_mark_goes_when_the_device_reads_the_segment_again() {
 #[test]
 fn a_corrupt_wal_file_is_marked_by_a_reader_or_by_sealing() {
     for is_read in [true, false] {
-        let mut config = with_full_wal(small());
+        let mut config = small();
         (config.cache.bytes, config.segment.promote_partitions_max) = (1 << 19, 0);
         let mut host = Sim::new(config, 1);
         block_on(async {

@@ -5,7 +5,6 @@ use std::pin::pin;
 
 use thalweg::Config;
 use thalweg::internal::wal::file_header::FileHeader;
-use thalweg::internal::with_full_wal;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::files::logs;
@@ -19,7 +18,7 @@ const STALL: Effect = Effect::Delay(20_000_000_000);
 
 /// WAL files are sealed after 50 ms, by copying, and a power cut loses all that is not synced.
 async fn open(change: impl FnOnce(&mut Config)) -> Sim {
-    let mut config = with_full_wal(small());
+    let mut config = small();
     (config.segment.seal_age_max_ms, config.segment.promote_partitions_max) = (50, 0);
     change(&mut config);
     let mut host = Sim::new(config, 1);

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use thalweg::detail::EraseOptions;
 use thalweg::internal::record::{BatchHeader, BatchKind, Codec, check_batch};
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
-use thalweg::internal::with_full_wal;
 use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::files::logs;
@@ -23,7 +22,7 @@ fn event(offset: u64) -> String {
 
 /// A log that sorts every WAL file, and merges nothing.
 async fn sorting() -> Sim {
-    let mut config = with_full_wal(small());
+    let mut config = small();
     (config.segment.promote_partitions_max, config.segment.run_bytes_min) = (0, 0);
     let mut host = Sim::new(config, 1);
     host.open().await;

@@ -1,5 +1,6 @@
 //! What it costs to read many small partitions in turn after a restart, in reads of the disk.
 
+use thalweg::internal::with_full_wal;
 use thalweg::{Config, FetchOptions, Offset};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
@@ -15,7 +16,7 @@ fn value(index: u64, offset: u64) -> String {
 
 /// A log whose records stay in one WAL file until the test seals it.
 async fn open(change: fn(&mut Config)) -> Sim {
-    let mut config = small();
+    let mut config = with_full_wal(small());
     (config.wal.file_bytes, config.segment.run_bytes_min) = (2 << 20, 0);
     change(&mut config);
     let mut host = Sim::new(config, 1);

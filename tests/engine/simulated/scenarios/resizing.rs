@@ -127,8 +127,7 @@ async fn survives(strategy: CommitSetting, seed: u64, faults: Vec<FaultRule>) {
     check(&mut host, 0, found).await;
 }
 
-/// A failed sync loses all that it covered. So that of a growth may lose a commit, and that of a commit may
-/// lose the new length, although the other sync then succeeds.
+/// A failed sync loses all that it covered, such as a new length.
 #[test]
 fn a_failed_sync_beside_a_growth_loses_nothing_acknowledged() {
     let sync = |effect, skipped| FaultRule::new(OpKind::Sync, effect).skip(skipped);
@@ -147,21 +146,42 @@ fn a_failed_sync_beside_a_growth_loses_nothing_acknowledged() {
     });
 }
 
-/// Whichever write is late, no commit may go where zeros are still in flight.
+/// Whichever step is late, no commit may go to a file whose length is about to change.
 #[test]
-pub(crate) fn late_zeros_of_a_growth_overwrite_no_commit() {
+pub(crate) fn commits_wait_for_a_spare_file_that_is_growing() {
     block_on(async {
-        for skipped in 0..20 {
-            let (mut host, p) = open_new(skipped, 2 * MIB).await;
-            host.disk
-                .plan(FaultRule::new(OpKind::Write, Effect::Delay(300_000_000)).on(".log").skip(skipped));
-            for offset in 0..60 {
+        for op in [OpKind::Allocate, OpKind::Sync] {
+            let (mut host, p) = open_new(1, 4 * MIB).await;
+            let late = FaultRule::new(op, Effect::Delay(300_000_000));
+            host.disk.plan(late.on("0000000000000001.log"));
+            for offset in 0..100 {
                 host.append(&p, value(offset)).await;
-                host.pause(2).await;
             }
             host.pause(400).await;
+            assert!(host.stats().await.append_stall_ns_max > 200_000_000, "{op:?}: no commit has waited");
             host.end_and_open(false).await;
-            check(&mut host, 0, 60).await;
+            check(&mut host, 0, 100).await;
+        }
+    });
+}
+
+/// The files that a close keeps are empty or nearly so, and the batch fits neither of them.
+#[test]
+fn a_batch_that_is_larger_than_the_short_files_is_stored() {
+    block_on(async {
+        for (nth, appends_before) in [0, 1, 300].into_iter().enumerate() {
+            let mut host = Sim::new(Config::new("data"), nth as u64);
+            host.open().await;
+            let p = host.create("p").await;
+            let end = fill(&mut host, &p, 0, appends_before).await;
+            for (run, len) in (0..).zip([290_000, 310_000, 400_000, 5_000_000]) {
+                host.reopen().await;
+                let p = host.partition("p");
+                assert_eq!(host.append(&p, vec![b'v'; len]).await, end + run);
+                host.end_and_open(run % 2 == 0).await;
+                let values = host.values(&host.partition("p")).await.1;
+                assert_eq!((values.len() as u64, values[values.len() - 1].len()), (end + run + 1, len));
+            }
         }
     });
 }
@@ -173,7 +193,7 @@ pub(crate) fn a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills()
         let ((mut host, _), mut end, mut resizes) = (open_new(1, MIB).await, 0, Resizes::default());
         for run in 0..50 {
             let p = host.partition("p");
-            end = fill(&mut host, &p, end, [14, 1, 7][run % 3]).await;
+            end = fill(&mut host, &p, end, [14, 1, 50][run % 3]).await;
             resizes.observe(&host.disk);
             if run % 4 == 3 {
                 leave_room(&host, 0);
@@ -191,7 +211,7 @@ pub(crate) fn a_close_keeps_space_for_trims_and_deletions_on_a_disk_that_fills()
     });
 }
 
-/// If intact groups follow a torn one, the log must go on in another file, although it has no spare.
+/// If intact groups follow a torn one, the log must go on in another file.
 #[test]
 fn a_short_wal_takes_trims_after_a_power_cut_on_a_full_disk() {
     block_on(async {
@@ -212,6 +232,26 @@ fn a_short_wal_takes_trims_after_a_power_cut_on_a_full_disk() {
             drop(tickets);
             opens_when_full(&mut host, end, &format!("seed {ops}")).await;
         }
+    });
+}
+
+/// The shard that has stored its part must go on in another file.
+#[test]
+fn a_short_wal_takes_trims_after_a_crash_has_cut_an_atomic_append_on_a_full_disk() {
+    block_on(async {
+        let mut host = Sim::new(Config::new("data").with_shards(2), 1);
+        host.open().await;
+        let (p, doomed) = (host.create("p").await, host.create("doomed").await);
+        let end = fill(&mut host, &p, 0, 2).await;
+        let stall = FaultRule::new(OpKind::Write, Effect::Delay(20_000_000_000));
+        host.disk.plan(stall.on(format!("shard-{}/0", doomed.shard())).always());
+        let _both = host.log().append_atomic(vec![(p, "lost".into()), (doomed, "lost".into())]);
+        host.pause(10).await;
+        host.disk.clear_faults();
+        host.crash().await;
+        opens_when_full(&mut host, end, "after the cut").await;
+        host.open().await;
+        check(&mut host, 0, end).await;
     });
 }
 

@@ -2,11 +2,10 @@
 
 use thalweg::detail::ShardId;
 use thalweg::internal::wal::group::GroupHeader;
-use thalweg::internal::with_full_wal;
 use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
-use thalweg_tests::files::newest;
+use thalweg_tests::files::{logs, newest};
 use thalweg_tests::{Host, HostExt, Sim, block_on};
 
 use crate::simulated::scenarios::{EIO, append_until_refused, check, fill, keeps_working, on_disks, value};
@@ -68,7 +67,7 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
 /// Large commits ask for a second spare file, which an idle log no longer wants.
 #[test]
 fn a_shortage_ends_although_the_file_that_did_not_fit_is_no_longer_wanted() {
-    let mut host = Sim::new(with_full_wal(thalweg_tests::small().with_shards(2)), 1);
+    let mut host = Sim::new(thalweg_tests::small().with_shards(2), 1);
     block_on(async {
         host.open().await;
         let both = [host.create("a").await, host.create("b").await];
@@ -128,18 +127,19 @@ fn flush_confirms_only_what_a_filling_disk_has_stored() {
 #[test]
 fn a_crash_on_a_full_disk_is_never_taken_for_a_clean_close() {
     block_on(async {
-        let mut config = with_full_wal(Config::small("data"));
+        let mut config = Config::small("data");
         config.wal.file_bytes = 1 << 20;
         for clean_closes in 0..20 {
             let mut host = Sim::new(config.clone(), 1);
             host.open().await;
             host.create("p").await;
+            let file_bytes = host.disk.contents(&logs(&host.disk)[0]).unwrap().len() as u64;
             leave_room(&host, 0);
             for _ in 0..clean_closes {
                 host.end_and_open(true).await;
             }
             host.end_and_open(false).await;
-            assert_eq!(host.reports()[0].wal_bytes, 1 << 20, "after {clean_closes} clean closes");
+            assert_eq!(host.reports()[0].wal_bytes, file_bytes, "after {clean_closes} clean closes");
         }
     });
 }
@@ -195,7 +195,6 @@ fn a_log_on_a_full_disk_opens_and_is_read() {
 #[test]
 fn what_was_found_on_a_full_disk_is_not_taken_for_a_torn_write_later() {
     on_disks(async |mut host| {
-        *host.config() = with_full_wal(host.config().clone());
         host.config().group.in_flight_max = 4;
         host.open().await;
         let p = host.create("p").await;

@@ -37,11 +37,6 @@ fn empty_disk(config: Config, iops: u64, burst_ms: u64) -> Sim {
     host
 }
 
-/// For the tests that measure the first seconds of a load as if they were its steady state.
-fn keep_full_wal(host: &mut Sim) {
-    *host.config() = with_full_wal(host.config().clone());
-}
-
 impl Volume {
     fn open(iops: u64, burst_ms: u64, change: impl FnOnce(&mut Sim, &mut PartitionConfig)) -> Volume {
         let mut config = Config::new("data");
@@ -98,11 +93,7 @@ impl Volume {
 #[test]
 fn small_commits_overlap_where_the_device_serves_them_side_by_side() {
     let load = |in_flight_max| {
-        let mut volume = Volume::open(3000, 20, |host, _| {
-            keep_full_wal(host);
-            host.config().group.in_flight_max = in_flight_max;
-        });
-        volume.offer(2 * MB, 2)
+        Volume::open(3000, 20, |host, _| host.config().group.in_flight_max = in_flight_max).offer(2 * MB, 2)
     };
     let (serial, overlapped) = (load(1), load(2));
     assert!(serial.stats.groups_overlapped == 0 && serial.p99_us > 1900, "{serial:?}");
@@ -210,15 +201,22 @@ fn commits_are_fast_again_soon_after_a_limit_has_gone() {
 
 #[test]
 fn a_full_disk_gets_no_zeros_and_prewriting_resumes_when_the_load_eases() {
-    let mut volume = Volume::open(3000, 20, |host, _| keep_full_wal(host));
-    volume.offer(2 * BANDWIDTH, 1);
-    let flat_out = volume.offer(2 * BANDWIDTH, 2);
-    assert!(flat_out.bytes_per_s > BANDWIDTH * 85 / 100, "{flat_out:?}");
-    assert!(flat_out.stats.groups_unwritten > 0, "{flat_out:?}");
-    assert!(flat_out.stats.disk.bandwidth_limited_ns > 1_000_000_000, "{flat_out:?}");
-    volume.offer(BANDWIDTH / 8, 2);
-    let eased = volume.offer(BANDWIDTH / 8, 3);
-    assert!(eased.stats.groups_unwritten == 0 && eased.p50_us < 1500, "{eased:?}");
+    // Only a full-size file shows this disk's limit at the creation. A short WAL learns it from the load.
+    for (is_full, limited_ns) in [(true, 1_000_000_000), (false, 500_000_000)] {
+        let mut volume = Volume::open(3000, 20, |host, _| {
+            if is_full {
+                *host.config() = with_full_wal(host.config().clone())
+            }
+        });
+        volume.offer(2 * BANDWIDTH, 1);
+        let flat_out = volume.offer(2 * BANDWIDTH, 2);
+        assert!(flat_out.bytes_per_s > BANDWIDTH * 85 / 100, "{flat_out:?}");
+        assert!(flat_out.stats.groups_unwritten > 0, "{flat_out:?}");
+        assert!(flat_out.stats.disk.bandwidth_limited_ns > limited_ns, "{flat_out:?}");
+        volume.offer(BANDWIDTH / 8, 2);
+        let eased = volume.offer(BANDWIDTH / 8, 3);
+        assert!(eased.stats.groups_unwritten == 0 && eased.p50_us < 1500, "{eased:?}");
+    }
 }
 
 #[test]
