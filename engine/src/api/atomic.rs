@@ -10,7 +10,7 @@ use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::append::admit::{all_keyed, check_batch_shape};
-use crate::append::oversized::request_bytes_max;
+use crate::append::oversized::{exceeds_short_file, request_bytes_max};
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
@@ -227,7 +227,12 @@ impl Log {
                     .iter()
                     .any(|part| part.expected.is_some() || may_need_keys && !all_keyed(part, false))
         };
-        let needs_votes = spans && by_shard.iter().zip(&mailboxes).any(may_refuse);
+        let is_large = |each: &ShardParts| {
+            let bytes = each.parts.iter().map(|part| part.bytes_max).sum::<u64>() + ATOMIC_OVERHEAD;
+            exceeds_short_file(bytes, self.inner.wal_file_bytes)
+        };
+        let needs_votes =
+            spans && (by_shard.iter().zip(&mailboxes).any(may_refuse) || by_shard.iter().any(is_large));
         let atomic = AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot);
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {

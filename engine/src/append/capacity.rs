@@ -83,6 +83,12 @@ impl Committer {
             if !rolled {
                 return state.capacity_error().map_or(Capacity::Pending, Capacity::Exhausted);
             }
+            // The new file may be the last one, of which appends get only a part.
+            let reserve = state.arrivals.front().map(|it| self.pipeline.reserve_after(&state, &it.arrival));
+            if !is_oversized && !fits_wal(&state, first, reserve.unwrap_or(0)) {
+                core.mailbox.wake();
+                return Capacity::Pending;
+            }
         }
         if is_oversized && let Some(lacking) = self.extend_file(&mut state, first) {
             return lacking;

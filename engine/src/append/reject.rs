@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use crate::append::admit::admit;
 use crate::append::committer::{Admission, Committer};
 use crate::append::pipeline::Pipeline;
+use crate::append::vote::unapproved;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
@@ -49,6 +50,10 @@ impl Committer {
 
     /// Rejects the first queued request, for which there is no space. Smaller requests may still fit.
     pub(super) fn reject_first(&mut self, error: &AppendError) -> bool {
+        if unapproved(&self.core.state()).is_some() {
+            self.refuse_part(error.clone());
+            return true;
+        }
         let first = self.core.state_mut().arrivals.pop_front_if(|queued| !queued.arrival.is_atomic());
         let Some(Queued { arrival, .. }) = first else { return self.reject_queued(error) };
         self.core.state_mut().arrival_bytes -= arrival.bytes_max();

@@ -72,9 +72,12 @@ impl Pipeline {
     }
 
     /// Whether no new WAL file is expected. Failing jobs count too, so that essential writes keep their room.
+    /// So does a short file, which one group could fill before the next file is found not to fit.
     fn is_last_file(&self, state: &State) -> bool {
         let is_failing = || state.failures.is_retrying(Job::Prepare) || state.failures.is_retrying(Job::Seal);
         state.wal.spares.is_empty()
-            && (state.out_of_space || (self.mailbox.classify.get().is_some() && is_failing()))
+            && (state.out_of_space
+                || state.wal.end() < state.wal.file_bytes
+                || (self.mailbox.classify.get().is_some() && is_failing()))
     }
 }

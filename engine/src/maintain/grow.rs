@@ -17,32 +17,41 @@ use crate::maintain::seal::request_roll_by_age;
 use crate::maintain::space::{require_space, reserve_bytes};
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
-use crate::state::Core;
-use crate::wal::growth::Sizing;
+use crate::state::{Core, State};
+use crate::wal::growth::{Sizing, first_bytes};
 use crate::wal::ring::{Filling, SpareFile};
 
 /// A longer file needs the space of this many: itself, its successor, and the copy that seals it.
 const FILES_OF_SPACE: u64 = 3;
 
-/// The length for the next spare file: what the load requires, as far as the disk has space.
+/// The length of a file that takes the trims which free a full disk. Each partition may need one, with an
+/// idle marker, before a segment can be deleted, and appends leave them half of the last file.
+pub(super) fn trims_file_bytes(state: &State) -> u64 {
+    let trims = ((2 * BLOCK * state.partitions.len()) as u64).min(state.segments.totals().disk_bytes);
+    (2 * trims).next_power_of_two().clamp(first_bytes(state.wal.file_bytes), state.wal.file_bytes)
+}
+
+/// The length for the next spare file: what the log requires, as far as the disk has space.
 pub(super) fn target_bytes(core: &Core) -> u64 {
     let state = core.state();
-    let (wal, least) = (&state.wal, state.wal.spare_bytes());
-    if wal.sizing == Sizing::ByLoad && state.preparation.is_running() {
-        return wal.file_bytes;
+    let (wal, usual) = (&state.wal, state.wal.spare_bytes());
+    let room = || core.free_bytes().saturating_sub(reserve_bytes(core, &state));
+    if wal.spares.is_empty() && wal.end() < wal.file_bytes && room() < usual {
+        // A short file soon needs a successor, if only for the trims.
+        return first_bytes(wal.file_bytes);
     }
-    if wal.sizing != Sizing::ByLoad || wal.required_bytes() <= least {
-        return least;
-    }
-    let room = core.free_bytes().saturating_sub(reserve_bytes(core, &state)) / FILES_OF_SPACE;
-    match room / BLOCK as u64 * BLOCK as u64 {
-        room if room >= wal.required_bytes() => wal.required_bytes(),
-        room if room >= 2 * least => room,
-        _ => least,
+    let required = wal.required_bytes().max(trims_file_bytes(&state));
+    match wal.sizing {
+        Sizing::ByLoad if state.preparation.is_running() => wal.file_bytes,
+        Sizing::ByLoad if required > usual => match room() / FILES_OF_SPACE / BLOCK as u64 * BLOCK as u64 {
+            most if most >= required.min(2 * usual) => most.min(required),
+            _ => usual,
+        },
+        _ => usual,
     }
 }
 
-/// Extends a spare file to `len` bytes. If it can't be longer than the others, the WAL goes on with that length.
+/// Extends a spare file to `len` bytes. If that fails, the WAL goes on with files of the present length.
 pub(super) async fn grow_spare(core: &Rc<Core>, spare: SpareFile, len: u64) -> Result<(), MaintainError> {
     let is_optional = len > core.state().wal.spare_bytes();
     match hold_and_grow(core, spare, len).await {

@@ -61,7 +61,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
-use crate::maintain::grow::grow_spare;
+use crate::maintain::grow::{grow_spare, target_bytes};
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::purge::{TailPurge, purge_quarantine};
@@ -233,7 +233,7 @@ async fn keep_spares(core: Rc<Core>) {
             Some(Spare::Recycled(dead)) => recycle(&core, dead).await,
             Some(Spare::Short(spare, len)) => grow_spare(&core, spare, len).await,
             Some(Spare::Unfilled(spare)) => fill_spare(&core, spare).await,
-            Some(Spare::New) => match require_wal_space(&core) {
+            Some(Spare::New) => match require_wal_space(&core, target_bytes(&core)) {
                 Ok(()) => prepare_spare(&core).await,
                 Err(error) => Err(error.into()),
             },

@@ -6,9 +6,10 @@
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::{BLOCK, Op};
+use thalweg_io::Op;
 
 use crate::maintain::MaintainError;
+use crate::maintain::grow::trims_file_bytes;
 use crate::maintain::prepare::zero_fill;
 use crate::maintain::remove::remove_file;
 use crate::maintain::seal::close_later;
@@ -33,12 +34,9 @@ pub(crate) fn plan_shrinking(core: &Core) {
     if state.wal.sizing != Sizing::ByLoad || stored >= LARGE_LOG_FILES * state.wal.file_bytes {
         return;
     }
-    // On a disk that has filled, each partition may need a trim and an idle marker before a segment can be
-    // deleted. Appends leave them half of the last file.
-    let trims = ((2 * BLOCK * state.partitions.len()) as u64).min(stored.next_multiple_of(BLOCK as u64));
-    let (reserve, wal) = (reserve_bytes(core, state), &mut state.wal);
-    wal.sizing = Sizing::Shrinking;
-    wal.growth.reached = (2 * trims).clamp(first_bytes(wal.file_bytes), wal.file_bytes);
+    let (reserve, kept) = (reserve_bytes(core, state), trims_file_bytes(state));
+    let wal = &mut state.wal;
+    (wal.sizing, wal.growth.reached) = (Sizing::Shrinking, kept);
     let used = || wal.full.iter().chain(&wal.active).filter(|file| file.position > 0);
     let batch_bytes: u64 = used().map(|file| file.batch_bytes).sum();
     let has_space = core.free_bytes() >= reserve + 2 * (batch_bytes + wal.growth.reached);
@@ -67,14 +65,14 @@ async fn shrink(core: &Rc<Core>) -> Result<(), MaintainError> {
         let mut surplus = Vec::from_iter(wal.spares.iter().copied());
         surplus.sort_by_key(|spare| (spare.len.min(wal.spare_bytes()), spare.filled_to));
         let spare = surplus.pop_if(|_| !planted(Planted::ShrinkKeepsNoSpare));
-        // Without a spare, the active file has to take the trims.
-        let free = if spare.is_some() { first_bytes(wal.file_bytes) } else { wal.spare_bytes() };
+        // Recovery leaves a file whose truncation was interrupted, and needs a spare for that.
+        let free = if spare.is_some() { first_bytes(wal.file_bytes) } else { wal.file_bytes };
         let full = wal.full.iter().map(|file| (file, file.position + END_BYTES));
         let used = full.chain([(active, active.position + free)]).filter(|(file, _)| !file.is_resized);
         let used = used.map(|(file, kept)| (file.number, file.id, file.len, kept));
         let files = used.chain(spare.map(|it| (it.number, it.id, it.len, wal.spare_bytes())));
         let lengths = files.filter(|(.., len, kept)| kept < len).map(|(file, id, _, kept)| (file, id, kept));
-        let end = active.listed_len.min(active.position + free);
+        let end = active.listed_len.min(active.position + first_bytes(wal.file_bytes));
         (surplus, Vec::from_iter(lengths), (active.id, active.filled_to.max(active.position)..end))
     };
     let removed = surplus.iter().map(|spare| Change::WalFileRemoved(spare.number));

@@ -82,13 +82,12 @@ pub(super) fn require_space(core: &Core, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, reason))
 }
 
-/// Checks that the WAL may have another file. It gets one from the reserve when its last file is nearly used
-/// up, because the deletions that free the disk have to be written somewhere.
+/// Checks that the WAL may have another file of `file_bytes`. It gets one from the reserve when its last file
+/// is nearly used up, because the deletions that free the disk have to be written somewhere.
 ///
 /// # Errors
 /// A `StorageFull` error if it may not.
-pub(super) fn require_wal_space(core: &Core) -> io::Result<()> {
-    let file_bytes = core.state().wal.spare_bytes();
+pub(super) fn require_wal_space(core: &Core, file_bytes: u64) -> io::Result<()> {
     let Err(error) = require_space(core, file_bytes) else { return Ok(()) };
     let mut state = core.state_mut();
     let left = state.wal.active.as_ref().map_or(0, |active| state.wal.end().saturating_sub(active.position));

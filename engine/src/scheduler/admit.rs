@@ -20,7 +20,7 @@ const REQUEST_NS_MAX: u64 = 20_000_000;
 /// How often a waiting request checks whether it is still throttled, µs.
 const RECHECK_US: u64 = 5000;
 /// The bounds of the pace of prewriting, in zeros per byte that commits write.
-const PREWRITE_PACE: (f64, f64) = (1.25, 32.0);
+const PREWRITE_PACE: (f64, f64) = (1.25, 4.0);
 
 /// The settings that adjust the policy's shares.
 #[derive(Clone, Copy, Debug)]

@@ -177,7 +177,7 @@ impl WalRing {
 
     /// The length of the file in which a request that does not fit now would come first.
     pub(crate) fn empty_bytes(&self) -> u64 {
-        // Recovery would miss a file of the sequence that has no header, so the WAL never leaves an empty one.
+        // The WAL never leaves an empty file, because recovery would miss one that has no header.
         let unused = self.active.as_ref().filter(|active| active.position == 0);
         let spare = || self.spares.iter().map(|spare| spare.len).max();
         unused.map(|active| active.listed_len).or_else(spare).unwrap_or(self.spare_bytes())
@@ -203,8 +203,8 @@ impl WalRing {
         active.chain(self.spares.iter().map(|spare| spare.filled_to.min(spare.len))).sum()
     }
 
-    /// Whether the active file has used up its written blocks long before the end of a full-size file, while a
-    /// spare has written blocks for half of its length.
+    /// Whether the active file has used up its written blocks long before the end of a full-size file, while
+    /// a spare has half as many written bytes as the active file is long.
     pub(crate) fn has_better_spare(&self) -> bool {
         let is_used_up = |it: &&WalFile| it.position >= it.filled_to && it.position < self.file_bytes / 4 * 3;
         let Some(active) = self.active.as_ref().filter(is_used_up) else { return false };

@@ -52,7 +52,7 @@ fn a_lone_caller_commits_into_prewritten_blocks_and_a_close_leaves_little_more_t
 }
 
 #[test]
-fn a_fast_load_gets_full_size_files_at_once_also_after_a_reopening() {
+fn a_fast_load_soon_gets_full_size_files_also_after_a_reopening() {
     let (mut host, _) = block_on(open(Config::new("data")));
     for run in 0..2 {
         let (p, disk, mut waiting) = (host.partition("p"), host.disk.clone(), VecDeque::new());
@@ -67,7 +67,7 @@ fn a_fast_load_gets_full_size_files_at_once_also_after_a_reopening() {
             }
             waiting.push_back(p.append(vec![b'v'; 5000]));
         }
-        assert!(full_files(&host) >= 2, "run {run}: {:?}", host.files());
+        assert!(full_files(&host) > 0, "run {run}: {:?}", host.files());
         waiting.into_iter().for_each(|ticket| _ = host.shard().block_on(ticket).unwrap());
         let stats = block_on(host.stats());
         // The first file lasts for 6 ms, so the load may wait for the last step of its successor's growth.

@@ -1,7 +1,8 @@
 //! A WAL that grows with its load and shrinks at a close, on disks that fill up or fail.
 
 use thalweg::config::CommitSetting;
-use thalweg::{Config, Offset, Partition};
+use thalweg::internal::with_full_wal;
+use thalweg::{AppendError, Config, Offset, Partition};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::files::Resizes;
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -27,7 +28,7 @@ async fn open_new(seed: u64, file_bytes: u64) -> (Sim, Partition) {
 
 /// Trims the first records of `p` one at a time, and deletes `doomed`. Returns where `p` then starts.
 async fn trim_and_delete(host: &mut Sim, end: u64, what: &str) -> u64 {
-    let (p, start) = (host.partition("p"), end.min(8));
+    let (p, start) = (host.partition("p"), end.min(24));
     for to in 1..=start {
         host.drive(p.trim(Offset(to))).await.unwrap_or_else(|error| panic!("{what}, trim {to}: {error}"));
     }
@@ -251,6 +252,87 @@ fn a_short_wal_takes_trims_after_a_crash_has_cut_an_atomic_append_on_a_full_disk
         host.crash().await;
         opens_when_full(&mut host, end, "after the cut").await;
         host.open().await;
+        check(&mut host, 0, end).await;
+    });
+}
+
+/// A disk may refuse space although it reports some, as under a quota.
+#[test]
+fn a_large_atomic_append_that_finds_no_space_is_refused_and_holds_nothing_up() {
+    block_on(async {
+        for is_quota in [false, true] {
+            let mut host = Sim::new(Config::new("data").with_shards(2), 1);
+            host.open().await;
+            let (a, b) = (host.create("a").await, host.create("b").await);
+            let both = || vec![(a.clone(), "small".into()), (b.clone(), vec![b'v'; 500_000].into())];
+            match is_quota {
+                true => host.disk.plan(FaultRule::new(OpKind::Allocate, Effect::Error(ENOSPC)).always()),
+                false => leave_room(&host, 100_000),
+            }
+            let refused = host.drive(host.log().append_atomic(both())).await;
+            assert!(matches!(refused, Err(AppendError::OutOfSpace { .. })), "{refused:?}");
+            assert_eq!((host.append(&a, "alone").await, host.append(&b, "alone").await), (0, 0));
+            host.disk.clear_faults();
+            host.disk.set_capacity(1 << 40);
+            host.drive(host.log().append_atomic(both())).await.unwrap();
+            host.end_and_open(false).await;
+            assert_eq!(host.values(&host.partition("a")).await.1, ["alone", "small"]);
+        }
+    });
+}
+
+#[test]
+fn a_burst_leaves_the_space_for_trims_on_a_disk_that_another_program_has_filled() {
+    block_on(async {
+        let (mut host, p) = open_new(1, 32 * MIB).await;
+        host.config().group.bytes_max = 1 << 20;
+        (host.config().cache.bytes, host.config().limits.batch_bytes_max) = (16 * MIB, 1 << 20);
+        let end = fill(&mut host, &p, 0, 10).await;
+        host.reopen().await;
+        leave_room(&host, 0);
+        let p = host.partition("p");
+        for ticket in Vec::from_iter((end..end + 1000).map(|offset| p.append(value(offset)))) {
+            _ = host.drive(ticket).await;
+        }
+        trim_and_delete(&mut host, end, "after the burst").await;
+    });
+}
+
+#[test]
+fn a_small_log_with_many_partitions_keeps_the_space_to_trim_each() {
+    block_on(async {
+        let (mut host, _) = open_new(1, 32 * MIB).await;
+        // Each run is too short to make the files grow.
+        for nth in 0..200 {
+            let partition = host.create(&format!("p{nth}")).await;
+            host.append(&partition, vec![b'v'; 10_000]).await;
+            if nth % 8 == 7 {
+                host.reopen().await;
+            }
+        }
+        leave_room(&host, 0);
+        for nth in 0..200 {
+            host.drive(host.partition(&format!("p{nth}")).trim(Offset(1))).await.unwrap();
+            host.pause(30).await;
+        }
+    });
+}
+
+#[test]
+fn a_wal_that_should_have_its_full_size_goes_on_in_short_files_where_none_fits() {
+    block_on(async {
+        let (mut host, _) = open_new(1, 32 * MIB).await;
+        *host.config() = with_full_wal(host.config().clone());
+        leave_room(&host, 8 * MIB);
+        host.reopen().await;
+        let (p, mut end) = (host.partition("p"), 0);
+        for _ in 0..1000 {
+            match host.try_append(&p, value(end)).await {
+                Ok(_) => end += 1,
+                Err(_) => host.pause(1100).await,
+            }
+        }
+        assert!(end > 500, "{end}");
         check(&mut host, 0, end).await;
     });
 }

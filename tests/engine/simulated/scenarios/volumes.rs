@@ -167,7 +167,11 @@ fn a_caller_that_waits_for_each_append_is_not_spaced() {
 
 #[test]
 fn an_accepted_append_does_not_wait_for_a_spaced_commit() {
-    let mut volume = Volume::open(10_000, 20, |host, _| host.maintenance.disk_iops = 100);
+    let mut volume = Volume::open(10_000, 20, |host, _| {
+        // The load must stay in one file, because a move to the next does wait for a commit.
+        *host.config() = with_full_wal(host.config().clone());
+        host.maintenance.disk_iops = 100;
+    });
     volume.offer(4 * MB, 1);
     let (disk, start, groups) = (volume.host.disk.clone(), volume.host.disk.now(), volume.stats().groups);
     while disk.now() < start.plus_us(500_000) {
