@@ -23,6 +23,8 @@ use crate::wal::ring::{Filling, SpareFile};
 
 /// A longer file needs the space of this many: itself, its successor, and the copy that seals it.
 const FILES_OF_SPACE: u64 = 3;
+/// The time from a failure until the files may grow again, µs.
+const PAUSE_US: u64 = 10_000_000;
 
 /// The length of a file that takes the trims which free a full disk. Each partition may need one, with an
 /// idle marker, before a segment can be deleted, and appends leave them half of the last file.
@@ -41,14 +43,20 @@ pub(super) fn target_bytes(core: &Core) -> u64 {
         return first_bytes(wal.file_bytes);
     }
     let required = wal.required_bytes().max(trims_file_bytes(&state));
+    let may_grow = required > usual && core.reactor.now() >= wal.growth.paused_until;
     match wal.sizing {
         Sizing::ByLoad if state.preparation.is_running() => wal.file_bytes,
-        Sizing::ByLoad if required > usual => match room() / FILES_OF_SPACE / BLOCK as u64 * BLOCK as u64 {
+        Sizing::ByLoad if may_grow => match room() / FILES_OF_SPACE / BLOCK as u64 * BLOCK as u64 {
             most if most >= required.min(2 * usual) => most.min(required),
             _ => usual,
         },
         _ => usual,
     }
+}
+
+/// Keeps the present length for a while, because a file of that length may still fit.
+pub(super) fn pause_growth(core: &Core) {
+    core.state_mut().wal.growth.paused_until = core.reactor.now().plus_us(PAUSE_US);
 }
 
 /// Extends a spare file to `len` bytes. If that fails, the WAL goes on with files of the present length.
@@ -59,8 +67,7 @@ pub(super) async fn grow_spare(core: &Rc<Core>, spare: SpareFile, len: u64) -> R
             tracing::warn!(shard = core.shard.0, %error, "could not extend a WAL file");
             core.metrics.borrow_mut().background_errors += 1;
             fail_preparation(core, &error);
-            // The next attempt follows as much load again.
-            core.state_mut().wal.growth.written = 0;
+            pause_growth(core);
             Ok(())
         }
         grown => grown,

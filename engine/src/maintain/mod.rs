@@ -61,7 +61,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
-use crate::maintain::grow::{grow_spare, target_bytes};
+use crate::maintain::grow::{grow_spare, pause_growth, target_bytes};
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::purge::{TailPurge, purge_quarantine};
@@ -248,8 +248,7 @@ async fn keep_spares(core: Rc<Core>) {
             }
         };
         if step.is_err() {
-            // A file of the present length may still fit.
-            core.state_mut().wal.growth.written = 0;
+            pause_growth(&core);
         }
         if !finish_step(&core, Job::Prepare, step).await {
             break;

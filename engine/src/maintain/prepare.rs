@@ -3,8 +3,8 @@
 //! A commit into blocks that were never written also waits for the file system's journal, and takes up to
 //! four times as long. So the WAL *recycles* a dead segment if there is one, and otherwise *prewrites* a new
 //! file with zeros, as fast as commits will need it and the device's budget allows. Appends never wait for
-//! the zeros, because the space is reserved. Large commits, long lingers and a log that
-//! grows flat out get none.
+//! the zeros, because the space is reserved. Large commits, long lingers and a log that grows flat out get
+//! none.
 
 use std::io;
 use std::path::PathBuf;

@@ -2,7 +2,7 @@
 //!
 //! `maintain/grow.rs` extends the spare files as the load requires, and `maintain/shrink.rs` shortens them.
 
-use thalweg_io::BLOCK;
+use thalweg_io::{BLOCK, Nanos};
 
 use crate::config::{CONTROL_RESERVE, GROUP_OVERHEAD};
 use crate::wal::ring::WalRing;
@@ -45,6 +45,8 @@ pub(crate) struct Growth {
     pub written: u64,
     /// Whether the background task has yet to be told that the load requires longer files.
     pub is_due: bool,
+    /// The files keep their length until then, because a longer one has failed.
+    pub paused_until: Nanos,
 }
 
 impl WalRing {

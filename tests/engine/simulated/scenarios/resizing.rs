@@ -319,6 +319,22 @@ fn a_small_log_with_many_partitions_keeps_the_space_to_trim_each() {
 }
 
 #[test]
+fn a_growth_that_keeps_failing_is_retried_after_a_pause() {
+    block_on(async {
+        let (mut host, _) = open_new(1, 32 * MIB).await;
+        host.disk.plan(FaultRule::new(OpKind::Allocate, Effect::Error(ENOSPC)).on(".log").always());
+        // These partitions require a longer spare file, even after the load has ended.
+        for nth in 0..60 {
+            let partition = host.create(&format!("p{nth}")).await;
+            host.append(&partition, vec![b'v'; 10_000]).await;
+        }
+        let before = host.disk.faults_fired();
+        host.pause(25_000).await;
+        assert!((1..=30).contains(&(host.disk.faults_fired() - before)), "{}", host.disk.faults_fired());
+    });
+}
+
+#[test]
 fn a_wal_that_should_have_its_full_size_goes_on_in_short_files_where_none_fits() {
     block_on(async {
         let (mut host, _) = open_new(1, 32 * MIB).await;
