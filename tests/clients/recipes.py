@@ -123,6 +123,10 @@ class Site:
     def await_refusal(self):
         self.until("a failed request", lambda: not self.proxy or self.proxy.injected)
 
+    def create_with_small_files(self, name):
+        """A default WAL file would hold all of a test's records, and be sealed after ten minutes."""
+        thalweg.open(self.folder / name, small=True).close()
+
     def start(self, *arguments):
         return Program(self, *arguments)
 
@@ -169,6 +173,7 @@ def the_tick_recorder_loses_nothing(site):
         recorder.send(feed[end:fed])
         return recorder
 
+    site.create_with_small_files("market")
     recorder = site.start("ticks.py", "record", site.store)
     assert recorder.await_lines(1) == ["0"]
     follower, view = site.start("ticks.py", "follow"), thalweg.open(site.folder / "market", read_only=True)
@@ -257,6 +262,7 @@ def the_event_store_loses_nothing_and_erases_a_customer(site):
         shown = [f"b'{accounts[it]}/key-{n % 5}' b'{value(it, n)}'" for it in customers for n in latest]
         assert sorted(site.start("accounts.py", "show").finish()) == sorted(shown), "the projection differs"
 
+    site.create_with_small_files("events")
     server = site.start("accounts.py", "serve", site.store)
     accounts = {"alice": server.ask("open")[0]}
     projector = site.start("accounts.py", "project")

@@ -15,13 +15,15 @@ use super::{EARLIEST, set};
 /// Reads the first `count` of 100 records under a name, and restores a backup that has 60.
 fn restored_after_reading(root: &Path, count: u64, restarts: bool) {
     let (data, positions) = (root.join("data"), root.join("positions"));
-    let mut engine = Engine::open(Config::small(&data)).unwrap();
+    // Only the WAL knows each record's commit, so the records must not be sealed.
+    let config = thalweg::internal::with_full_wal(Config::small(&data));
+    let mut engine = Engine::open(config.clone()).unwrap();
     for offset in 0..100 {
         if offset == 60 {
             engine.backup(root.join("backup")).wait().unwrap();
             if restarts {
                 engine.close().unwrap();
-                engine = Engine::open(Config::small(&data)).unwrap();
+                engine = Engine::open(config.clone()).unwrap();
             }
         }
         engine.open_or_create("p", Default::default()).unwrap().append_blocking("job").unwrap();

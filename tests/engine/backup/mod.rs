@@ -142,7 +142,7 @@ fn neither_directory_recycles_a_segment_that_it_shares_with_the_other() {
 #[test]
 fn a_large_linked_segment_is_removed_without_truncating_it() {
     let (log, backup) = (Directory::new(), Directory::new());
-    let mut config = config(&log.path());
+    let mut config = thalweg::internal::with_full_wal(config(&log.path()));
     (config.wal.file_bytes, config.segment.promote_partitions_max) = (3 << 19, 0);
     let engine = Engine::open(config).unwrap();
     fill(&engine);

@@ -162,10 +162,10 @@ fn a_sparse_copy_gets_its_wal_preallocated_again() {
         file.set_len(bytes.len() as u64).unwrap();
         let written = bytes.chunks(BLOCK).enumerate().filter(|(_, block)| **block != [0; BLOCK]);
         written.for_each(|(at, block)| file.write_all_at(block, (at * BLOCK) as u64).unwrap());
-        assert!(allocated(path) < config.wal.file_bytes / 2);
+        assert!(allocated(path) < bytes.len() as u64 / 2);
     }
     assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);
-    assert!(files.iter().all(|path| allocated(path) >= config.wal.file_bytes));
+    assert!(files.iter().all(|path| allocated(path) >= fs::metadata(path).unwrap().len()));
     assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);
     directory_keeps_working(OwnedShard::open(config.clone()).unwrap(), &[], &config);
 }
