@@ -79,6 +79,7 @@ ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/engine.rs": (
         "std::thread::Builder::new std::thread::JoinHandle std::thread::scope", "the pinned threads"),
     "engine/src/api/exit.rs": ("std::thread::Builder::new", "the exiting thread may hold a lock"),
+    "engine/src/api/guests/opening.rs": ("std::thread::Builder::new", "a shared log's thread waits for sockets"),
     "engine/src/api/owned.rs": ("std::thread::panicking", "a shard that panicked is not turned again"),
     "engine/src/api/backup.rs": ("std::thread::Builder::new", "a slow target must not block a shard"),
     "engine/src/inspect/mod.rs": (".try_exists()", "no lock file may be made in a folder that is not ours"),
@@ -115,7 +116,7 @@ class Tree:
         command = "cargo metadata --no-deps --offline --format-version 1 --manifest-path"
         data = output(*command.split(), f"{root}/Cargo.toml").replace(f"{root}/", "")
         self.packages = json.loads(data)["packages"]
-        self.roots = [target["src_path"] for package in self.packages for target in package["targets"]]
+        self.roots = [os.path.normpath(target["src_path"]) for package in self.packages for target in package["targets"]]
 
     def of(self, ending, but=None):
         return [(path, text) for path, text in self.text.items() if path.endswith(ending)

@@ -25,6 +25,7 @@ mod meter;
 mod mixed;
 mod partitions;
 pub mod peers;
+pub mod processes;
 pub mod report;
 pub mod result;
 mod scan;

@@ -56,6 +56,7 @@ pub enum Benchmark {
     Latency,
     Small,
     Compression,
+    Processes,
 }
 
 impl Benchmark {
@@ -77,6 +78,7 @@ impl Benchmark {
             Aging,
             Latency,
             Small,
+            Processes,
         ])
     }
 
@@ -130,6 +132,9 @@ impl Benchmark {
             Self::Latency => {
                 ("latency", "Records that arrive at random: p50 and p99 against the offered load")
             }
+            Self::Processes => {
+                ("processes", "A shared log: guests beside its owner, a takeover, and an early reader")
+            }
             Self::Small => ("small", "Records of 40 bytes from one thread: the appender beside a bare log"),
         }
     }
@@ -153,6 +158,7 @@ impl Benchmark {
             Self::Threads => peers::compare(bench, &Preset::threads(selection), selection, duration),
             Self::Aging => aging::run(bench),
             Self::Latency => peers::compare(bench, &Preset::latency(), selection, duration),
+            Self::Processes => crate::processes::run(bench),
             Self::Small => small::run(bench, duration),
         }
     }

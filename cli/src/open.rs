@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
+use thalweg::config::Access;
 use thalweg::internal::ViewExt;
 use thalweg::internal::superblock::SUPERBLOCK_NAME;
 use thalweg::{
     AttachError, Config, ControlError, Engine, LogView, Offset, OpenError, Partition, PartitionInfo,
     ReadFrom, SharedReader,
 };
+use thalweg_io::membership::has_members;
 
 pub(crate) use crate::config::engine::for_data_dir as config;
 use crate::global::Global;
@@ -82,6 +84,27 @@ pub(crate) fn open_read_only(config: Config) -> anyhow::Result<Engine> {
 /// Opens a data directory, making it if there is none.
 pub(crate) fn open_or_make(config: Config) -> anyhow::Result<Engine> {
     open_with(config, Engine::open)
+}
+
+/// As [`open_existing`], but it joins a shared log that a program has open, and never takes that over.
+pub(crate) fn join_existing(config: Config) -> anyhow::Result<Engine> {
+    require_data_dir(&config.data_dir)?;
+    join_or_make(config)
+}
+
+/// As [`join_existing`], and makes a data directory if there is none.
+pub(crate) fn join_or_make(config: Config) -> anyhow::Result<Engine> {
+    open_with(config, |mut config| {
+        if !has_members(&config.data_dir) {
+            match Engine::open(config.clone()) {
+                // A program has started meanwhile.
+                Err(OpenError::Lock(_)) if has_members(&config.data_dir) => {}
+                opened => return opened,
+            }
+        }
+        config.access = Access::Guest;
+        Engine::open(config)
+    })
 }
 
 /// A reader that takes no lock. None for a replica.
@@ -159,9 +182,9 @@ fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> a
 fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
         OpenError::Lock(thalweg::detail::LockError::Held { .. }) => Some(
-            "only one process at a time can open a data directory: stop the other process, or wait for it \
-             to exit; `log list` and `log describe` can run beside it, and so can `log read`, `log tail` \
-             and `log export`, except on a replica",
+            "stop the other process, or wait for it to exit; the `log` commands can join a program that \
+             opens the log as shared; `log list` and `log describe` can run beside it, and so can \
+             `log read`, `log tail` and `log export`, except on a replica",
         ),
         OpenError::NoSpace { .. } => Some(
             "free some disk space, or create the directory with a smaller wal.file_bytes in the --config \
@@ -221,7 +244,7 @@ pub(crate) fn partition_to_read(engine: &Engine, name: &str) -> anyhow::Result<P
 pub(crate) fn partition_or_make(engine: &Engine, name: &str) -> anyhow::Result<Partition> {
     match engine.partition(name) {
         Err(ControlError::NoSuchPartition(_)) => {
-            let made = engine.create(name, Default::default())?;
+            let made = engine.open_or_create(name, Default::default())?;
             remark(format_args!("created partition {name:?}"));
             Ok(made)
         }

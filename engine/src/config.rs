@@ -1,6 +1,7 @@
 //! The engine's settings: one typed tree, validated once. An invalid value is rejected, never adjusted.
 //! Only a setting that is [`AUTO`] adapts to the memory limit or to an existing directory.
 
+pub(crate) mod access;
 pub(crate) mod auto;
 pub(crate) mod codec;
 mod commit;
@@ -17,6 +18,7 @@ mod validate;
 
 use std::path::PathBuf;
 
+pub use access::Access;
 pub use auto::AUTO;
 use auto::Auto;
 pub use commit::{CommitConfig, CommitSetting};
@@ -104,6 +106,11 @@ pub struct Config {
     ///
     /// [`Log::prepare`](crate::Log::prepare) does the same, and returns the error.
     pub prepare_log: bool,
+    /// Whether other processes can write to the log too. It can be set only in code.
+    #[serde(skip)]
+    pub access: Access,
+    #[serde(skip)]
+    pub(crate) member_lock: Option<access::MemberLock>,
     /// The format of opaque batches, needed to compact them by key. It can be set only in code. Without it,
     /// compaction skips partitions that contain opaque batches, and compacted partitions reject them.
     #[serde(skip)]
@@ -141,6 +148,8 @@ impl Default for Config {
             memory_limit_bytes: AUTO,
             prefault_cache: false,
             prepare_log: false,
+            access: Access::default(),
+            member_lock: None,
             opaque: None,
             format_version: crate::wire::NEWEST_VERSION,
             full_wal: false,

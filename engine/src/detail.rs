@@ -3,11 +3,12 @@
 pub use thalweg_io::Clock;
 pub use thalweg_io::lock::LockError;
 
+pub use crate::api::creating::Creating;
 pub use crate::api::flush::Resumed;
-pub use crate::api::log::{AtomicAppendResult, Creating};
+pub use crate::api::log::AtomicAppendResult;
 pub use crate::api::reader::{Backward, Direct, Source};
 pub use crate::api::replica::OpeningReplica;
-pub use crate::api::shared::{Named, Shared};
+pub use crate::api::shared::{Named, NamedPosition, Shared};
 pub use crate::config::commit_choice::CommitChoice;
 pub use crate::ids::{FileNumber, GroupNumber, ShardId};
 pub use crate::mailbox::erase::{EraseError, EraseOptions, Erased, Remains};

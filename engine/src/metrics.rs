@@ -85,6 +85,24 @@ pub(crate) struct PublishedGroup {
     pub published: Nanos,
 }
 
+impl PublishedGroup {
+    /// Appends that a guest has sent and seen acknowledged, as if they were one group.
+    pub(crate) fn round_trip(bytes: u64, sent: Nanos, now: Nanos) -> PublishedGroup {
+        PublishedGroup {
+            bytes,
+            records: 0,
+            is_marker: false,
+            is_unwritten: false,
+            is_overlapped: false,
+            queued: sent,
+            started: sent,
+            submitted: sent,
+            durable: now,
+            published: now,
+        }
+    }
+}
+
 impl Metrics {
     pub(crate) fn group_published(&mut self, group: &PublishedGroup) {
         self.groups += 1;
@@ -151,7 +169,7 @@ fn record(histogram: &mut Histogram<u64>, nanos: u64, count: u64) {
 }
 
 /// Percentiles of one step of an append, nanoseconds, one sample per record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct Latency {
     /// The median.
     pub p50_ns: u64,
@@ -175,7 +193,7 @@ impl Latency {
 }
 
 /// The limits of a disk, as [stated](crate::MaintenanceConfig::disk_iops) or as the engine has learned them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct DiskStats {
     /// The usual duration of a small commit that has the disk to itself; 0 before the first.
@@ -200,7 +218,7 @@ pub struct DiskStats {
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct ShardStats {
     /// The shard.

@@ -95,7 +95,7 @@ impl Letter {
             ack: Ack::Flushed,
             reply,
             budget,
-            loss_epoch: 0,
+            guard: crate::mailbox::chain::Guard::Epoch(0),
         }))
     }
 }

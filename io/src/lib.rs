@@ -32,6 +32,7 @@ cfg_select! {
         pub mod blocking;
         pub mod boot;
         mod buffer;
+        mod byte_lock;
         pub mod cgroup;
         mod clock;
         mod copied;
@@ -50,6 +51,7 @@ cfg_select! {
         mod lazy_map;
         pub mod lock;
         pub mod locked_file;
+        pub mod membership;
         pub mod memory;
         pub mod mounts;
         pub mod mutex;
@@ -74,6 +76,7 @@ cfg_select! {
         pub mod sim;
         pub mod slow_disk;
         pub mod small_file;
+        pub mod socket;
         pub mod spin;
         pub mod spsc;
         pub mod staging;

@@ -6,6 +6,8 @@
 //!
 //! The directory itself is locked too. That keeps a second writer out when `LOCK` is removed, and lets a
 //! reader lock a copy that has no `LOCK` without creating one.
+//!
+//! While a shared log has [members](crate::membership), only they can take the lock.
 
 use std::fmt;
 use std::io;
@@ -18,6 +20,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, getpid, test_kill_process};
 
 use crate::fork::CloseOnFork;
+use crate::membership::{Membership, has_members_in};
 use crate::owner::Owner;
 use crate::real_files::{self, FILE_MODE};
 
@@ -41,6 +44,7 @@ pub struct DirLock {
     /// The file `LOCK`. `None` for a reader if the file is missing or unreadable.
     file: Option<CloseOnFork<OwnedFd>>,
     dir: CloseOnFork<OwnedFd>,
+    is_member: bool,
 }
 
 /// Why a data directory was not locked.
@@ -183,10 +187,22 @@ impl DirLock {
     /// # Errors
     /// [`LockError::Held`] names the holder; [`LockError::Io`] is anything else.
     pub fn acquire(root: &Path, timeout: Duration) -> Result<DirLock, LockError> {
+        DirLock::acquire_as(root, timeout, false)
+    }
+
+    /// As [`acquire`](Self::acquire), for a member of a shared log. It does not wait.
+    ///
+    /// # Errors
+    /// As `acquire`.
+    pub fn acquire_as_member(root: &Path, _: &Membership) -> Result<DirLock, LockError> {
+        DirLock::acquire_as(root, Duration::ZERO, true)
+    }
+
+    fn acquire_as(root: &Path, timeout: Duration, is_member: bool) -> Result<DirLock, LockError> {
         let fail = |source| LockError::Io { root: root.to_owned(), source };
         let dir = open_dir(root).map_err(fail)?;
-        let file = open_or_create(dir.as_fd()).map_err(fail)?;
-        let lock = DirLock { file: Some(file), dir };
+        let file = open_or_create(dir.as_fd(), LOCK_FILE).map_err(fail)?;
+        let lock = DirLock { file: Some(file), dir, is_member };
         lock.wait(root, FlockOperation::NonBlockingLockExclusive, timeout)?;
         if let Err(error) = write_holder(lock.as_fd(), &Holder::this_process()) {
             // A full disk must not prevent the owner from opening the directory.
@@ -206,12 +222,12 @@ impl DirLock {
     pub fn acquire_shared(root: &Path, timeout: Duration) -> Result<DirLock, LockError> {
         let fail = |source| LockError::Io { root: root.to_owned(), source };
         let dir = open_dir(root).map_err(fail)?;
-        let file = match open_lock(dir.as_fd(), OFlags::RDONLY) {
+        let file = match open_in(dir.as_fd(), LOCK_FILE, OFlags::RDONLY) {
             Ok(file) => Some(file),
             Err(Errno::NOENT | Errno::ACCESS) => None,
             Err(errno) => return Err(fail(errno.into())),
         };
-        let lock = DirLock { file, dir };
+        let lock = DirLock { file, dir, is_member: false };
         lock.wait(root, FlockOperation::NonBlockingLockShared, timeout)?;
         Ok(lock)
     }
@@ -238,6 +254,11 @@ impl DirLock {
     }
 
     fn try_lock(&self, how: FlockOperation) -> io::Result<bool> {
+        if !self.is_member && has_members_in(self.directory()) {
+            // An earlier attempt may have locked the file alone, which would keep the members out.
+            self.file.iter().try_for_each(|file| flock(file, FlockOperation::Unlock))?;
+            return Ok(false);
+        }
         match self.file.as_ref().map_or(Ok(()), |file| flock(file, how)) {
             // Some file systems can't lock a directory. There, the lock on `LOCK` is enough.
             Ok(()) => Ok(flock(&self.dir, how) != Err(Errno::WOULDBLOCK)),
@@ -253,30 +274,30 @@ impl AsFd for DirLock {
     }
 }
 
-fn flock(file: &OwnedFd, how: FlockOperation) -> Result<(), Errno> {
+pub(crate) fn flock(file: &OwnedFd, how: FlockOperation) -> Result<(), Errno> {
     retry_on_intr(|| rustix::fs::flock(file, how))
 }
 
-fn open_dir(root: &Path) -> io::Result<CloseOnFork<OwnedFd>> {
+pub(crate) fn open_dir(root: &Path) -> io::Result<CloseOnFork<OwnedFd>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(CloseOnFork::open(|| retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty())))?)
 }
 
-fn open_lock(dir: BorrowedFd<'_>, flags: OFlags) -> Result<CloseOnFork<OwnedFd>, Errno> {
+pub(crate) fn open_in(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> Result<CloseOnFork<OwnedFd>, Errno> {
     let flags = flags | OFlags::CLOEXEC;
-    CloseOnFork::open(|| retry_on_intr(|| rustix::fs::openat(dir, LOCK_FILE, flags, FILE_MODE)))
+    CloseOnFork::open(|| retry_on_intr(|| rustix::fs::openat(dir, name, flags, FILE_MODE)))
 }
 
-fn open_or_create(dir: BorrowedFd<'_>) -> io::Result<CloseOnFork<OwnedFd>> {
+pub(crate) fn open_or_create(dir: BorrowedFd<'_>, name: &str) -> io::Result<CloseOnFork<OwnedFd>> {
     let owner = Owner::of(dir);
-    match open_lock(dir, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL) {
+    match open_in(dir, name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL) {
         Ok(file) => {
             if let Some(owner) = owner {
                 owner.give(file.as_fd());
             }
             Ok(file)
         }
-        Err(Errno::EXIST) => Ok(open_lock(dir, OFlags::RDWR)?),
+        Err(Errno::EXIST) => Ok(open_in(dir, name, OFlags::RDWR)?),
         Err(errno) => Err(errno.into()),
     }
 }

@@ -72,3 +72,24 @@ impl LockedFile {
         self.file().sync_data()
     }
 }
+
+/// The names of the regular files in `dir`, unless they are not UTF-8.
+///
+/// # Errors
+/// An I/O error.
+pub fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+    let entries =
+        crate::descriptors::above_stdio(|| std::fs::read_dir(dir))?.collect::<io::Result<Vec<_>>>()?;
+    let files = entries.into_iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    Ok(files.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+}
+
+/// Reads a file without its lock, and syncs it, so that a power cut leaves these contents or later ones.
+///
+/// # Errors
+/// An I/O error.
+pub fn read_durable(path: &Path) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (crate::descriptors::above_stdio(|| File::open(path))?, Vec::new());
+    file.read_to_end(&mut bytes)?;
+    file.sync_data().map(|()| bytes)
+}

@@ -6,8 +6,11 @@ mod takeover;
 
 use std::path::{Path, PathBuf};
 
-use thalweg::internal::{LogExt, STORE_NAME, StoreRecord, StoreRole, store_url};
-use thalweg::{Config, Engine};
+use thalweg::config::Access;
+use thalweg::internal::{
+    LogExt, STORE_NAME, StoreRecord, StoreRole, is_shared_handle, open_shared, store_url,
+};
+use thalweg::{Config, Engine, Log};
 use thalweg_io::small_file;
 
 pub use self::give_up::{give_up, has_given_up};
@@ -40,6 +43,9 @@ const NODE_IDENTITY: &str = "cluster.json";
 ///
 /// `url` is the path of a directory, or a URL that [`store::open`] takes. Credentials come from the
 /// environment, and a URL that has some is refused. Each log needs a store, or a prefix, of its own.
+///
+/// All processes of a [shared log](Access) must give the same URL. Its owner uploads, and only that process
+/// has a [`status`], or can call [`upload`].
 ///
 /// Reads, `trim`, deletion, retention, compaction and `info` cover the disk and the store. [`status`] shows
 /// the backlog and the last error, and [`upload`] does not wait until an upload is due.
@@ -93,7 +99,25 @@ pub fn open(config: Config, url: &str) -> Result<Engine, OpenError> {
 /// # Errors
 /// [`OpenError`].
 pub fn open_with(config: Config, url: &str, tier: TierConfig) -> Result<Engine, OpenError> {
-    Attachment::new(&config.data_dir, url, tier)?.open(|| Engine::open(config))
+    let attachment = Attachment::new(&config.data_dir, url, tier)?;
+    share_or_open(config, attachment, |attachment, config| attachment.open(|| Engine::open(config)))
+}
+
+/// Calls `open` now, or for a shared log when this process becomes its owner.
+fn share_or_open(
+    config: Config,
+    attachment: Attachment,
+    open: fn(&Attachment, Config) -> Result<Engine, OpenError>,
+) -> Result<Engine, OpenError> {
+    if config.access == Access::Exclusive {
+        return open(&attachment, config);
+    }
+    open_shared(config, Some(attachment.url.clone()), move |config| open(&attachment, config))
+}
+
+/// Fails in a guest, which has no tier.
+fn check_not_guest(log: &Log) -> Result<(), OpenError> {
+    (!log.is_guest()).ok_or(OpenError::Refused("only the owner of a shared log can change its object store"))
 }
 
 /// As [`open_with`], for an engine that is open for writing already.
@@ -101,6 +125,9 @@ pub fn open_with(config: Config, url: &str, tier: TierConfig) -> Result<Engine, 
 /// # Errors
 /// [`OpenError`]. The engine stays open, without a store.
 pub fn attach(engine: &mut Engine, url: &str, tier: TierConfig) -> Result<(), OpenError> {
+    if is_shared_handle(engine) {
+        return Err(OpenError::Refused("each process of a shared log must be opened with its store"));
+    }
     Attachment::new(&data_dir(engine)?, url, tier)?.attach(engine)
 }
 

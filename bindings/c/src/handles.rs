@@ -87,6 +87,10 @@ impl LogHandle {
         }
     }
 
+    pub fn is_guest(&self) -> bool {
+        self.writer().is_ok_and(Log::is_guest)
+    }
+
     /// The core of each shard; empty if they are not pinned.
     pub fn cores(&self) -> &[usize] {
         self.writer().map_or(&[], Log::cores)
@@ -100,7 +104,7 @@ impl LogHandle {
         log.ended().filter(|_| config.tiered).map_or(Ok(()), Err)?;
         // A program still states `tiered` after it has given its store up.
         operations::check_tiered(config.tiered, || {
-            thalweg_remote::status(log).is_some() || has_given_up(log)
+            thalweg_remote::status(log).is_some() || has_given_up(log) || log.is_guest_with_store()
         })?;
         Ok(PartitionHandle::Writer(log.open_or_create(name, config)?.into()))
     }

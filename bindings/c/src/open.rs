@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use thalweg::config::Access;
 use thalweg::internal::memory::resolved;
+use thalweg::internal::{open_shared, store_url};
 use thalweg::{Config, Engine};
 use thalweg_remote::internal::tiered::{Attachment, absolute_url};
 use thalweg_remote::tier::TierConfig;
@@ -17,9 +19,13 @@ pub const THALWEG_SMALL: u32 = 1;
 pub const THALWEG_READ_ONLY: u32 = 2;
 /// Passes new records to readers in other processes through shared memory, which is faster than the files.
 pub const THALWEG_SHARE_TAIL: u32 = 4;
+/// Lets all processes that give this flag write. The first owns the log and serves the others, its guests, of
+/// which one takes over when it ends. Only the owner can have appenders.
+pub const THALWEG_SHARED: u32 = 8;
+/// As `THALWEG_SHARED`, but this process never owns the log, and waits for one that does.
+pub const THALWEG_GUEST: u32 = 16;
 
-const ONE_WRITER: &str = "A log has one writing process: open it read-only in the others. A server needs \
-                          one worker with threads, or a directory for each worker";
+const HOW_TO_SHARE: &str = "If several processes write, open the log as shared in all of them";
 
 /// The settings that are not in `Config`. A Rust program passes them to `Engine::open_on_cores` and to
 /// `thalweg_remote::open_with`.
@@ -49,7 +55,9 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn parse(directory: &Path, flags: u32, settings: &str) -> Result<Request, Failure> {
-        if flags & !(THALWEG_SMALL | THALWEG_READ_ONLY | THALWEG_SHARE_TAIL) != 0 {
+        if flags & !(THALWEG_SMALL | THALWEG_READ_ONLY | THALWEG_SHARE_TAIL | THALWEG_SHARED | THALWEG_GUEST)
+            != 0
+        {
             return Err(invalid(format!("unknown flags in {flags:#x}")));
         }
         let has = |flag| flags & flag != 0;
@@ -70,7 +78,15 @@ impl Request {
         let store = store.as_deref().map(absolute_url).transpose()?;
         tier.validate().map_err(invalid)?;
         // The path comes last, because it need not be UTF-8.
-        let config = settings::apply(preset, &settings.join(" "))?.with_data_dir(directory);
+        let mut config = settings::apply(preset, &settings.join(" "))?.with_data_dir(directory);
+        config.access = match (has(THALWEG_GUEST), has(THALWEG_SHARED)) {
+            (false, false) => Access::Exclusive,
+            _ if is_read_only => {
+                return Err(invalid("a read-only log takes no lock, and need not be shared"));
+            }
+            (true, _) => Access::Guest,
+            (false, true) => Access::Shared,
+        };
         Ok(Request { config, cores, store, recover, tier, is_read_only, shares_tail })
     }
 
@@ -79,20 +95,28 @@ impl Request {
         let shared_bytes = resolved(&config).cache.bytes / 4;
         let attachment =
             store.map(|url| Attachment::new(&config.data_dir, &url, tier.clone())).transpose()?;
-        let open = || match &cores {
-            _ if is_read_only => Engine::open_read_only(config),
-            Some(cores) => Engine::open_on_cores(config, cores),
-            None => Engine::open(config),
+        let (is_shared, data_dir) = (config.access != Access::Exclusive, config.data_dir.clone());
+        let recorded = || store_url(data_dir).ok().flatten();
+        let url = attachment.as_ref().map(|it| it.url.clone()).or_else(|| is_shared.then(recorded).flatten());
+        let start = move |config: Config| {
+            let open = || match &cores {
+                _ if is_read_only => Engine::open_read_only(config),
+                Some(cores) => Engine::open_on_cores(config, cores),
+                None => Engine::open(config),
+            };
+            match &attachment {
+                _ if is_read_only => open().map_err(Failure::from),
+                Some(attachment) if recover => attachment.open_or_recover(open).map_err(Failure::from),
+                Some(attachment) => attachment.open(open).map_err(Failure::from),
+                None => {
+                    open().map_err(Failure::from).and_then(|engine| with_recorded_store(engine, tier.clone()))
+                }
+            }
         };
-        let engine = match attachment {
-            _ if is_read_only => open().map_err(Failure::from),
-            Some(attachment) if recover => attachment.open_or_recover(open).map_err(Failure::from),
-            Some(attachment) => attachment.open(open).map_err(Failure::from),
-            None => open().map_err(Failure::from).and_then(|engine| with_recorded_store(engine, tier)),
-        };
+        let engine = if is_shared { open_shared(config, url, start) } else { start(config) };
         let engine = engine.map_err(|failure| match failure {
             Failure { status: Status::Locked, message, .. } if !is_read_only => {
-                Failure::new(Status::Locked, format!("{message}. {ONE_WRITER}"))
+                Failure::new(Status::Locked, format!("{message}. {HOW_TO_SHARE}"))
             }
             failure => failure,
         })?;

@@ -23,7 +23,13 @@ use crate::status::{Failure, Status};
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn partitions(log: &Log) -> Result<Vec<Partition>, Failure> {
-    log.ended().map_or_else(|| Ok(log.partitions()), |error| Err(error.into()))
+    Ok(log.ended().map_or_else(|| log.try_partitions(), Err)?)
+}
+
+/// As [`thalweg::LogView::positions`].
+pub fn positions(directory: &Path, positions: &Path) -> Result<Vec<thalweg::detail::NamedPosition>, Failure> {
+    use thalweg::internal::ViewExt;
+    Ok(thalweg::LogView::open_for_few_reads(directory)?.positions(positions)?)
 }
 
 pub async fn metrics(log: &Log, shard: usize) -> Result<Vec<(String, Value)>, Failure> {
@@ -49,6 +55,7 @@ pub async fn describe(partition: &Partition) -> Result<PartitionInfo, Failure> {
 /// Fails if the log has no object store, or has ended.
 fn tier_status(log: &Log) -> Result<TierStatus, Failure> {
     log.ended().map_or(Ok(()), Err)?;
+    (!log.is_guest()).ok_or_else(|| thalweg::AppendError::OwnerOnly("the uploads".into()))?;
     thalweg_remote::status(log).ok_or_else(|| Failure::new(Status::Invalid, "the log has no object store"))
 }
 

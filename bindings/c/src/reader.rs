@@ -1,6 +1,6 @@
 //! Readers, in the writer's process or in another.
 
-use std::ffi::{c_char, c_int};
+use std::ffi::{c_char, c_int, c_void};
 use std::mem::MaybeUninit;
 use std::path::Path;
 use std::task::{Poll, ready};
@@ -11,7 +11,7 @@ use crate::columns::Columns;
 use crate::log::ThalwegPartition;
 use crate::pointers::{self, create, free, required};
 use crate::record::{ThalwegHeader, ThalwegRecord};
-use crate::status::{Failure, Status, guard};
+use crate::status::{Failure, Status, guard, to_c_string};
 use crate::stream::RecordStream;
 use crate::wait::Waiter;
 
@@ -132,6 +132,29 @@ pub extern "C" fn thalweg_reader_until(reader: Option<&mut ThalwegReader>, offse
 pub extern "C" fn thalweg_reader_until_time(reader: Option<&mut ThalwegReader>, timestamp_ms: i64) -> Status {
     let end = ReadFrom::Timestamp(timestamp_ms);
     guard(|| required(reader, "reader")?.stream.end_at(end).map(|()| Status::Ok))
+}
+
+/// Makes a forward reader get records before they are durable, so that it waits for no commit. A crash may
+/// lose what it has read. Call it before the first `thalweg_next`. Named readers refuse it.
+///
+/// A reader outside the log's processes needs a writer with `THALWEG_SHARE_TAIL`. That wakes it only after a
+/// commit, so call `thalweg_try_next` in a loop to be earlier.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_accepted(reader: Option<&mut ThalwegReader>) -> Status {
+    guard(|| required(reader, "reader")?.stream.read_early().map(|()| Status::Ok))
+}
+
+/// Gets an offset before which all records that the reader has returned are durable. It waits for no commit.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_durable_end(
+    reader: Option<&mut ThalwegReader>,
+    offset: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    guard(|| {
+        let (reader, offset) = (required(reader, "reader")?, required(offset, "offset")?);
+        offset.write(reader.stream.durable_end()?.0);
+        Ok(Status::Ok)
+    })
 }
 
 /// Moves a forward reader to the offset `from`, and keeps its end. It goes on after an error.
@@ -280,6 +303,45 @@ pub extern "C" fn thalweg_reader_stored(
     guard(|| {
         let (reader, offset) = (required(reader, "reader")?, required(offset, "offset")?);
         offset.write(reader.stream.named_reader()?.stored().0);
+        Ok(Status::Ok)
+    })
+}
+
+/// Receives a named position: the reader has processed everything before `offset`, and `lag` offsets follow.
+/// `partition` is null if the position does not hold for this log. The names are valid until it returns.
+pub type ThalwegPositionCallback = Option<
+    extern "C" fn(
+        context: *mut c_void,
+        reader: *const c_char,
+        partition: *const c_char,
+        offset: u64,
+        lag: u64,
+    ),
+>;
+
+/// Calls `callback` with each position in the directory `positions`, from any process, and while the readers
+/// run. Each survives a power cut by now, so the records before it can be trimmed.
+///
+/// # Safety
+/// `directory` and `positions` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_positions(
+    directory: *const c_char,
+    positions: *const c_char,
+    callback: ThalwegPositionCallback,
+    context: *mut c_void,
+) -> Status {
+    guard(|| {
+        // SAFETY: as the caller promises.
+        let (directory, positions) =
+            unsafe { (pointers::path(directory, "directory")?, pointers::path(positions, "positions")?) };
+        let callback = required(callback, "callback")?;
+        for found in crate::operations::positions(directory, positions)? {
+            let (reader, partition) =
+                (to_c_string(&found.reader), found.partition.as_deref().map(to_c_string));
+            let partition = partition.as_ref().map_or(std::ptr::null(), |name| name.as_ptr());
+            callback(context, reader.as_ptr(), partition, found.offset.0, found.lag);
+        }
         Ok(Status::Ok)
     })
 }

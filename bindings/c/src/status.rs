@@ -33,8 +33,8 @@ pub enum Status {
     Invalid = -1,
     /// There is no such partition, or no process shares the log.
     NotFound = -2,
-    /// Another process has the data directory open, another reader has that name, or the partition has an
-    /// appender.
+    /// Another process has the data directory open, another reader has that name, the partition has an
+    /// appender, or only the owner of a shared log can do this.
     Locked = -3,
     /// The disk, a queue or an appender's buffer is full. Nothing was stored, and a retry may succeed.
     Full = -4,
@@ -62,6 +62,9 @@ pub enum Status {
     /// The directory does not own its object store: it is a copy or a restored backup, or another directory
     /// has taken the store. Call `thalweg_take_over_store` or `thalweg_give_up_store`.
     NotOwner = -14,
+    /// The owner of a shared log was killed, has stopped or does not respond. The call may or may not have
+    /// taken effect. The log stays open, and later calls go to the next owner.
+    OwnerLost = -15,
 }
 
 #[derive(Clone, Debug)]
@@ -156,6 +159,12 @@ pub trait Coded: std::error::Error {
     }
 }
 
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
 impl<E: Coded> From<E> for Failure {
     fn from(error: E) -> Failure {
         Failure {
@@ -196,7 +205,8 @@ impl Coded for AppendError {
             AppendError::BackgroundFailed { .. } | AppendError::UploadsStopped(_) => Status::Storage,
             AppendError::NotUploaded(_) => Status::Unavailable,
             AppendError::NotOwner(_) => Status::NotOwner,
-            AppendError::HasAppender(_) => Status::Locked,
+            AppendError::HasAppender(_) | AppendError::OwnerOnly(_) => Status::Locked,
+            AppendError::OwnerLost(_) => Status::OwnerLost,
             AppendError::AppenderStopped { .. } => Status::Stopped,
             AppendError::AppenderClosed(_) => Status::Closed,
             _ => Status::Invalid,
@@ -257,7 +267,7 @@ impl Coded for OpenError {
             OpenError::Config(_) | OpenError::Shards { .. } | OpenError::WalFileBytes { .. } => {
                 Status::Invalid
             }
-            OpenError::Lock(LockError::Held { .. }) => Status::Locked,
+            OpenError::Lock(LockError::Held { .. }) | OpenError::Join { .. } => Status::Locked,
             OpenError::NoSpace { .. } => Status::Full,
             _ => Status::Storage,
         }

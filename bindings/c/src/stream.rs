@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::task::AtomicWaker;
 use thalweg::detail::{self, Backward};
-use thalweg::{BatchView, NamedReader, Offset, Partition, ReadFrom, Reader, Record, SharedReader};
+use thalweg::{BatchView, NamedReader, Offset, Partition, ReadFrom, ReadLevel, Reader, Record, SharedReader};
 
 use crate::columns::{Columns, row_of};
 use crate::read_only::ReadOnlyLog;
@@ -106,6 +106,35 @@ impl RecordStream {
         };
         self.follows &= !matches!(end, ReadFrom::Latest | ReadFrom::Timestamp(_));
         Ok(())
+    }
+
+    /// Makes a forward reader get records before they are durable.
+    pub(crate) fn read_early(&mut self) -> Result<(), Failure> {
+        if self.was_polled || !matches!(self.source, Source::Own(..) | Source::Shared(_)) {
+            let message =
+                "only a forward reader without a name can read early, and only before its first read";
+            return Err(Failure::new(Status::Invalid, message));
+        }
+        self.source = match std::mem::replace(&mut self.source, Source::Closed) {
+            Source::Own(partition, reader) => {
+                Source::Own(partition, Box::new(thalweg::internal::with_level(*reader, ReadLevel::Accepted)))
+            }
+            Source::Shared(reader) => Source::Shared(Box::new(reader.with_level(ReadLevel::Accepted))),
+            other => other,
+        };
+        Ok(())
+    }
+
+    /// As [`Reader::durable_end`].
+    pub(crate) fn durable_end(&mut self) -> Result<Offset, Failure> {
+        match &mut self.source {
+            Source::Own(partition, reader) => {
+                Ok(reader.durable_end().map_err(|error| partition.named(error))?)
+            }
+            Source::Shared(reader) => Ok(reader.durable_end()?),
+            Source::Named(reader) => Ok(reader.durable_end()?),
+            _ => Err(Failure::new(Status::Invalid, "only a reader that reads forward has a durable end")),
+        }
     }
 
     /// As [`Reader::seek`].

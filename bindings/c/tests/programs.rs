@@ -192,3 +192,8 @@ fn the_header_is_what_the_source_generates() {
     }
     assert!(std::fs::read(path).unwrap() == generated, "run this test with THALWEG_WRITE_HEADER=1");
 }
+
+#[test]
+fn a_guest_takes_over_from_its_killed_owner() {
+    check("tests/shared.c", false, "");
+}

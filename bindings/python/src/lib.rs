@@ -42,6 +42,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(arrow::schema_capsule, module)?)?;
     module.add_function(wrap_pyfunction!(log::open, module)?)?;
     module.add_function(wrap_pyfunction!(log::open_archive, module)?)?;
+    module.add_function(wrap_pyfunction!(log::positions, module)?)?;
     module.add_function(wrap_pyfunction!(log::restore, module)?)?;
     module.add_function(wrap_pyfunction!(owner::close_all_logs, module)?)?;
     module.add_function(wrap_pyfunction!(prefix::open_prefix_reader, module)?)?;

@@ -39,6 +39,14 @@ pub(crate) fn restore(backup: PathBuf, directory: PathBuf) -> (Transfer, Operati
     Transfer::start(move |report| operations::restore(&backup, &directory, report))
 }
 
+#[pyfunction]
+pub(crate) fn positions(directory: PathBuf, positions: PathBuf) -> Operation {
+    Operation::start(spawn(move || {
+        let all = operations::positions(&directory, &positions)?;
+        Ok(Vec::from_iter(all.into_iter().map(|it| (it.reader, it.partition, it.offset.0, it.lag))))
+    }))
+}
+
 #[pyclass(frozen)]
 pub(crate) struct Log {
     handle: LogHandle,
@@ -74,8 +82,8 @@ impl Log {
 
     fn partition(&self, name: String, create: bool) -> Operation {
         let (log, owner) = (self.handle.clone(), self.owner.clone());
-        // A writer has its partitions in memory.
-        let blocks = !log.writer().is_ok_and(|log| !create || log.partition(&name).is_ok());
+        // A writer has its partitions in memory, unless it is a guest.
+        let blocks = log.is_guest() || !log.writer().is_ok_and(|log| !create || log.partition(&name).is_ok());
         let find = move || Ok(Partition { handle: log.partition(&name, create)?, owner });
         if blocks { Operation::start(spawn(find)) } else { Operation::start(async { find() }) }
     }
@@ -87,9 +95,9 @@ impl Log {
 
     fn partitions(&self) -> Operation {
         let log = self.handle.clone();
-        match self.handle {
-            LogHandle::Writer(_) => Operation::start(async move { log.partition_names() }),
-            LogHandle::ReadOnly(_) => Operation::start(spawn(move || log.partition_names())),
+        match log.writer().is_ok_and(|log| !log.is_guest()) {
+            true => Operation::start(async move { log.partition_names() }),
+            false => Operation::start(spawn(move || log.partition_names())),
         }
     }
 
@@ -165,6 +173,10 @@ impl Log {
     fn store_status(&self) -> Operation {
         let log = self.handle.clone();
         Operation::start(spawn(move || operations::store_status(log.writer()?).map(to_texts)))
+    }
+
+    fn is_guest(&self) -> bool {
+        self.handle.is_guest()
     }
 
     fn cores(&self) -> Vec<usize> {

@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use thalweg::internal::EXIT_TIMEOUT;
 use thalweg::{AppendError, Log};
 use thalweg_c::handles::{LogHandle, OpenLog};
-use thalweg_c::open::THALWEG_READ_ONLY;
+use thalweg_c::open::{THALWEG_GUEST, THALWEG_READ_ONLY, THALWEG_SHARED};
 use thalweg_c::status::{Failure, Status, catch_panic};
 use thalweg_io::fork::{ProcessLocal, ProcessMutex};
 use thalweg_io::mutex::lock;
@@ -27,7 +27,7 @@ use crate::operation::Operation;
 /// Python never frees what a daemon thread refers to.
 static OWNERS: ProcessMutex<Vec<Weak<Owner>>> = ProcessMutex::new();
 
-/// The directories that this process writes to, and has not begun to close.
+/// The directories that this process has open exclusively, and has not begun to close.
 static WRITTEN: ProcessMutex<Vec<DirectoryId>> = ProcessMutex::new();
 
 /// How long an opening waits for another thread to close the log, and how often it checks.
@@ -89,7 +89,7 @@ impl Owner {
         flags: u32,
         settings: &str,
     ) -> Result<(Arc<Owner>, LogHandle), Failure> {
-        let writes = flags & THALWEG_READ_ONLY == 0;
+        let writes = flags & (THALWEG_READ_ONLY | THALWEG_SHARED | THALWEG_GUEST) == 0;
         if writes {
             check_not_written(directory)?;
         }

@@ -160,7 +160,7 @@ class Host(Case):
                         try:
                             call()
                         except thalweg.ClosedError as error:
-                            print("forked" in str(error) and "one worker with threads" in str(error))
+                            print("forked" in str(error) and "as a shared log" in str(error))
                     print(next(thalweg.attach("data", "events")).value)
                     sys.exit()
                 events.append("parent")

@@ -8,6 +8,7 @@ from ._log import (
     LostRange,
     Partition,
     PartitionInfo,
+    Position,
     Settings,
     SizeInfo,
     StoreInfo,
@@ -15,6 +16,7 @@ from ._log import (
     open,
     open_archive,
     open_async,
+    positions,
     restore,
 )
 from ._native import Mark, __version__
@@ -34,6 +36,7 @@ from .errors import (
     NotFoundError,
     NotOwnerError,
     OutOfRangeError,
+    OwnerLostError,
     StoppedError,
     StorageError,
     UnavailableError,
@@ -61,8 +64,10 @@ __all__ = [
     "NotFoundError",
     "NotOwnerError",
     "OutOfRangeError",
+    "OwnerLostError",
     "Partition",
     "PartitionInfo",
+    "Position",
     "PrefixEvent",
     "PrefixReader",
     "Reader",
@@ -84,5 +89,6 @@ __all__ = [
     "open_named_reader",
     "open_prefix_reader",
     "open_reader",
+    "positions",
     "restore",
 ]

@@ -7,7 +7,7 @@ import operator
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from os import PathLike
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from . import _native, _warnings, _workers
 from ._appender import Appender
@@ -21,7 +21,7 @@ from .errors import Error, InvalidError
 
 Settings = Mapping[str, int | bool | str | list[int] | None]
 #: The flags of the C API.
-SMALL, READ_ONLY, SHARE_TAIL = 1, 2, 4
+SMALL, READ_ONLY, SHARE_TAIL, SHARED, GUEST = 1, 2, 4, 8, 16
 
 
 @functools.cache
@@ -67,6 +67,7 @@ def _opening(
     small: bool,
     read_only: bool,
     share_tail: bool,
+    shared: bool | str,
     settings: Settings | None,
 ) -> _native.Operation[_native.Log]:
     # Now, because a destructor at the interpreter's exit can import nothing.
@@ -78,6 +79,9 @@ def _opening(
     if recover:
         settings = {**(settings or {}), "recover": True}
     flags = (SMALL if small else 0) | (READ_ONLY if read_only else 0) | (SHARE_TAIL if share_tail else 0)
+    if shared not in (False, True, "guest"):
+        raise InvalidError(f"shared must be True, False or 'guest', not {shared!r}")
+    flags |= GUEST if shared == "guest" else SHARED if shared else 0
     return _native.open(to_path(directory), flags, _to_text(settings) if settings else "")
 
 
@@ -89,6 +93,7 @@ def open(
     small: bool = False,
     read_only: bool = False,
     share_tail: bool = False,
+    shared: bool | Literal["guest"] = False,
     settings: Settings | None = None,
 ) -> Log:
     """Opens a data directory, and creates it if necessary.
@@ -96,13 +101,17 @@ def open(
     `small` takes a few MiB of memory and disk. `read_only` needs no settings and takes no lock, so a writer
     may run, stop or start meanwhile. `share_tail` gets new records to readers in other processes sooner.
 
+    With `shared`, several processes can write. The first owns the log and serves the others, its guests, of
+    which one takes over when it ends. Only the owner can have appenders. A process with `shared="guest"`
+    never owns the log, and waits for one that does.
+
     `store` is a directory, or a URL such as `s3://bucket/prefix`, to which the log uploads its partitions.
     The log remembers it for later openings, and for its readers. `settings` then also takes those of `tier`.
     With `recover`, an empty directory resumes the log that is in the store, and takes the store over. It
     raises UnavailableError if it cannot see the store. A directory that has a log opens as usual.
     """
     try:
-        return Log(finish(_opening(directory, store, recover, small, read_only, share_tail, settings)))
+        return Log(finish(_opening(directory, store, recover, small, read_only, share_tail, shared, settings)))
     finally:
         _warnings.forward()
 
@@ -115,11 +124,12 @@ async def open_async(
     small: bool = False,
     read_only: bool = False,
     share_tail: bool = False,
+    shared: bool | Literal["guest"] = False,
     settings: Settings | None = None,
 ) -> Log:
     """As `open`."""
     try:
-        opening = _opening(directory, store, recover, small, read_only, share_tail, settings)
+        opening = _opening(directory, store, recover, small, read_only, share_tail, shared, settings)
         return Log(await finish_async(opening))
     finally:
         _warnings.forward()
@@ -130,6 +140,27 @@ def open_archive(store: str | PathLike[str]) -> Log:
     _json()
     _warnings.forward()
     return Log(finish(_native.open_archive(to_path(store))))
+
+
+class Position(NamedTuple):
+    """A named reader has processed everything before `offset`, and `lag` offsets follow.
+
+    `partition` is None if the position does not hold for this log: it is another log's, its partition was
+    deleted, or the log has lost records before it.
+    """
+
+    reader: str
+    partition: str | None
+    offset: int
+    lag: int
+
+
+def positions(directory: str | PathLike[str], positions: str | PathLike[str]) -> list[Position]:
+    """Lists the named readers' positions in the directory `positions`, from any process, and while they run.
+
+    Each survives a power cut by now, so the records before it can be trimmed.
+    """
+    return list(map(Position._make, wait(_native.positions(to_path(directory), to_path(positions)))))
 
 
 class BackupProgress(NamedTuple):
@@ -188,6 +219,11 @@ class Log:
 
     def __init__(self, native: _native.Log) -> None:
         self._native = native
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether another process owns this shared log. Once it is false, it stays so."""
+        return self._native.is_guest()
 
     def __enter__(self) -> Log:
         return self

@@ -18,7 +18,8 @@ class NotFoundError(Error, LookupError):
 class LockedError(Error):
     """The directory is open elsewhere, another reader has that name, or the partition has an appender.
 
-    A log has one writing process, so a server needs one worker with threads, or a directory for each worker.
+    If several processes write, open the log with `shared=True` in all of them. A guest also gets this error
+    for what only the owner can do.
     """
 
 
@@ -58,6 +59,13 @@ class ConflictError(Error):
 
 class ClosedError(Error):
     """The log is closed, has stopped, or was inherited through fork. An append may or may not be stored."""
+
+
+class OwnerLostError(Error):
+    """The owner of a shared log was killed, has stopped or does not respond.
+
+    The call may or may not have taken effect. The log stays open, and later calls go to the next owner.
+    """
 
 
 class StorageError(Error):

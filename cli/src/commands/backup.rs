@@ -61,16 +61,18 @@ pub(crate) fn run(global: &Global, args: &BackupArgs) -> anyhow::Result<ExitCode
         let text = match result {
             Some(Err(error)) if args.cancel || interrupt.is_set() => error,
             Some(Err(error)) => return Err(anyhow!("{context} failed: {error}")),
-            _ => {
-                let BackupProgress { total_bytes, copied_bytes, linked_bytes, reused_bytes, .. } = progress;
-                let [total, copied, linked, reused] =
-                    [total_bytes, copied_bytes, linked_bytes, reused_bytes].map(size);
-                format!("backed up {total} to {path}: {copied} copied, {linked} linked, {reused} reused")
-            }
+            _ => summary(&path, progress),
         };
         print_result(global, &report, text)?;
         Ok(interrupt.exit_code())
     })
+}
+
+/// The line that reports a complete backup.
+pub(super) fn summary(path: &str, progress: BackupProgress) -> String {
+    let BackupProgress { total_bytes, copied_bytes, linked_bytes, reused_bytes, .. } = progress;
+    let [total, copied, linked, reused] = [total_bytes, copied_bytes, linked_bytes, reused_bytes].map(size);
+    format!("backed up {total} to {path}: {copied} copied, {linked} linked, {reused} reused")
 }
 
 /// Shows a backup's progress until it ends.

@@ -246,7 +246,7 @@ fn a_directory_in_use_is_said_to_be_and_what_to_do() {
     let mut owner = home.spawn("log append p", Stdio::piped());
     wait_until("the log is open", || home.run("verify").code == Some(2));
     for (args, code) in [("verify", 2), ("dump", 1), ("repair --dry-run", 2)] {
-        home.run(args).fails(code, &["hint: only one process at a time"]);
+        home.run(args).fails(code, &["hint: stop the other process"]);
     }
     owner.kill().unwrap();
     owner.wait().unwrap();

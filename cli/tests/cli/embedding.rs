@@ -227,3 +227,28 @@ fn json_lines_keep_keys_headers_and_timestamps() {
     }
     assert_eq!(home.run("log read r").quiet(), "kept\n".repeat(3));
 }
+
+#[test]
+fn the_commands_join_a_shared_log() {
+    let home = Home::new();
+    let engine = Engine::open(Config::small(home.path("data")).shared()).unwrap();
+    home.run("log append p a b c --create").succeeds();
+    home.write("lines", "d\ne\n");
+    home.run("log import p lines").succeeds();
+    let (data, kept) = (home.path("data"), home.path("positions"));
+    let _reader =
+        thalweg::NamedReader::open(data, "p", kept, "billing", thalweg::ReadFrom::Offset(Offset(2))).unwrap();
+    let listed = home.run("log positions positions --json").json();
+    assert_eq!(listed, [serde_json::json!({"reader": "billing", "partition": "p", "offset": 2, "lag": 3})]);
+    home.run("log trim p --before 2").succeeds();
+    home.run("log configure p --retention-bytes 1GiB").succeeds();
+    home.run("log erase").succeeds();
+    home.run("log append p f --store elsewhere").fails(1, &["another store"]);
+    assert!(home.run("log backup copy").succeeds().contains("backed up"));
+    let info = engine.partition("p").unwrap().info().wait().unwrap();
+    assert_eq!((info.log_start.0, info.flushed.0, info.config.retention.bytes_max), (2, 5, Some(1 << 30)));
+    engine.close().unwrap();
+    home.run("log backup copy").succeeds();
+    assert_eq!(home.run("log read p --data-dir copy").quiet(), "c\nd\ne\n");
+    assert!(!home.path("data/SOCKET").exists(), "a command never serves");
+}

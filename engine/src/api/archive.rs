@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock, mpsc};
 
 use thalweg_io::{BLOCK, MemoryBackend, Reactor, Region, signals};
 
-use crate::api::engine::{Engine, make_log};
+use crate::api::engine::Engine;
 use crate::api::fetching::{FetchKind, FetchOptions, send};
+use crate::api::links::make_log;
 use crate::api::log::Log;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::ticket::Ticket;

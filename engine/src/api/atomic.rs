@@ -1,7 +1,7 @@
 //! Sends an append to several partitions. `mailbox/atomic.rs` describes how the shards decide it.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 
 use smallvec::SmallVec;
 use thalweg_io::mutex::lock;
@@ -9,14 +9,15 @@ use thalweg_io::mutex::lock;
 use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
-use crate::append::admit::{all_keyed, check_batch_shape};
+use crate::append::admit::{all_keyed, check_shape};
 use crate::append::oversized::{exceeds_short_file, request_bytes_max};
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::append::{Ack, AppendError};
-use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
+use crate::mailbox::atomic::{AtomicAppend, AtomicPart, AtomicRequest};
 use crate::mailbox::burst::burst_blocking;
+use crate::mailbox::chain::{Guard, Place};
 use crate::mailbox::content::Content;
-use crate::mailbox::gate::{Passage, UploadGate};
+use crate::mailbox::gate::Passage;
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
@@ -32,7 +33,14 @@ struct ShardParts {
 }
 
 /// The parts of an atomic append that found their queues full.
-type Sent = Result<Vec<Arc<Waiting>>, AppendError>;
+pub(super) type Sent = Result<Vec<Arc<Waiting>>, AppendError>;
+
+/// Whether the partitions of an atomic append were just found to exist. If not, the shards vote.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Names {
+    Checked,
+    Unchecked,
+}
 
 impl Log {
     /// Appends to several partitions atomically: all batches are stored or none, even after a crash.
@@ -68,10 +76,22 @@ impl Log {
         let Some(mailbox) = partitions.first().map(|first| first.link.mailbox.clone()) else {
             return Ticket::ready(Ok(Vec::new()));
         };
+        let parts = Vec::from_iter(partitions.iter().zip(batches).map(|(to, (expected, batch))| {
+            let bytes_max = batch.encoded_len_max();
+            Part { partition: to.id, batch: Content::Batch(batch), expected, bytes_max }
+        }));
         let slot = Arc::new(Slot::new());
-        let sent = match mailbox.active_gate() {
-            Some(gate) => self.send_through(gate, partitions, batches, &destinations, slot.clone()),
-            None => self.check_and_send(&partitions, batches, &destinations, slot.clone()),
+        let request =
+            AtomicRequest { parts, destinations: destinations.clone(), place: None, slot: slot.clone() };
+        let sent = match self.guest() {
+            Some(guest) => self
+                .check_shapes(&request.parts)
+                .and_then(|()| self.check_fences(&destinations).map(drop))
+                .and_then(|()| guest.send_atomic(request, &mailbox)),
+            None => match self.find_deleted(&partitions) {
+                Some(gone) => Err(AppendError::NoSuchPartition(gone)),
+                None => self.submit_atomic(request, Names::Checked),
+            },
         };
         match sent {
             Ok(waiting) => Ticket::sent_in_parts(&mailbox, slot, waiting),
@@ -79,46 +99,52 @@ impl Log {
         }
     }
 
-    /// An append that waits for uploads is checked and numbered when it is released.
-    fn send_through(
-        &self,
-        gate: &UploadGate,
-        partitions: Vec<Partition>,
-        batches: Vec<(Option<Offset>, Batch)>,
-        destinations: &[Destination],
-        slot: Arc<Slot<AtomicAppendResult>>,
-    ) -> Sent {
-        destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
-        partitions[0].link.mailbox.check_held(partitions.iter().map(Partition::id))?;
-        let bytes = batches.iter().map(|(_, batch)| batch.encoded_len_max()).sum();
-        let passage = Passage { partitions: partitions.iter().map(Partition::id).collect(), bytes };
-        let (log, destinations) = (self.clone(), destinations.to_vec());
-        let release = move || {
-            if let Err(error) = log.check_and_send(&partitions, batches, &destinations, slot.clone()) {
-                slot.track(Refusal::by_shard(&error, &destinations));
-                slot.fill(Err(error));
-            }
-        };
-        gate.pass(passage, Box::new(release));
+    /// Sends an atomic append to this process's shards. One that waits for uploads is checked and numbered
+    /// when it is released.
+    pub(super) fn submit_atomic(&self, request: AtomicRequest, names: Names) -> Sent {
+        let first = &self.link(request.parts[0].partition).mailbox;
+        let Some(gate) = first.active_gate() else { return self.check_and_send(request, names) };
+        request.destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
+        let partitions = request.parts.iter().map(|part| part.partition);
+        first.check_held(partitions.clone())?;
+        let bytes = request.parts.iter().map(|part| part.bytes_max).sum();
+        let (passage, log) = (Passage { partitions: partitions.collect(), bytes }, self.clone());
+        gate.pass(passage, Box::new(move || log.submit_late(request, Log::check_and_send)));
         Ok(Vec::new())
     }
 
-    fn check_and_send(
-        &self,
-        partitions: &[Partition],
-        batches: Vec<(Option<Offset>, Batch)>,
-        destinations: &[Destination],
-        slot: Arc<Slot<AtomicAppendResult>>,
-    ) -> Sent {
-        let by_shard = self.split_by_shard(partitions, batches)?;
-        // It also keeps `Log::resume` from lifting only some of the fences that this append meets.
-        let _one_order = lock(&self.inner.atomic_order);
-        destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
-        for to in partitions {
-            to.link.mailbox.appenders.check(to.id)?;
-            to.link.mailbox.active_gate().map_or(Ok(()), |gate| gate.check(to.id))?;
+    /// Sends an atomic append whose caller has its ticket already, so that a refusal goes to that.
+    pub(super) fn submit_late(&self, request: AtomicRequest, submit: fn(&Log, AtomicRequest, Names) -> Sent) {
+        let (slot, destinations) = (request.slot.clone(), request.destinations.clone());
+        let guest = request.place.clone().map(|place| {
+            (
+                place,
+                Vec::from_iter(request.parts.iter().map(|part| self.link(part.partition).mailbox.shard())),
+            )
+        });
+        if let Err(error) = submit(self, request, Names::Unchecked) {
+            guest.inspect(|(place, shards)| shards.iter().for_each(|shard| place.refuse(*shard)));
+            slot.track(Refusal::by_shard(&error, &destinations));
+            slot.fill(Err(error));
         }
-        self.send_atomic(destinations, by_shard, slot)
+    }
+
+    /// Returns the lock of the order, which also keeps `Log::resume` from lifting only some of the fences.
+    fn check_fences(&self, destinations: &[Destination]) -> Result<MutexGuard<'_, ()>, AppendError> {
+        let order = lock(&self.inner.atomic_order);
+        destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition)).map(|()| order)
+    }
+
+    fn check_and_send(&self, request: AtomicRequest, names: Names) -> Sent {
+        let AtomicRequest { parts, destinations, place, slot } = request;
+        let by_shard = self.split_by_shard(parts)?;
+        let _one_order = self.check_fences(&destinations)?;
+        for id in by_shard.iter().flat_map(|each| &each.parts).map(|part| part.partition) {
+            let mailbox = &self.link(id).mailbox;
+            mailbox.appenders.check(id)?;
+            mailbox.active_gate().map_or(Ok(()), |gate| gate.check(id))?;
+        }
+        self.send_atomic(&destinations, place, by_shard, names, slot)
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -135,39 +161,34 @@ impl Log {
     }
 
     fn owns(&self, partition: &Partition) -> bool {
+        // The losses identify a shard's mailboxes before and after a takeover.
         let ours = self.inner.links.get(usize::from(partition.link.mailbox.shard().0));
-        ours.is_some_and(|link| Arc::ptr_eq(&link.mailbox, &partition.link.mailbox))
+        ours.is_some_and(|link| Arc::ptr_eq(link.mailbox.losses(), partition.link.mailbox.losses()))
+    }
+
+    fn check_shapes(&self, parts: &[Part]) -> Result<(), AppendError> {
+        let (mut total, limit) = (0, self.inner.limits.batch_bytes_max);
+        for Part { partition, batch, bytes_max, .. } in parts {
+            total += check_shape(&self.inner.limits, *partition, batch.count(), *bytes_max)?;
+            if total > u64::from(limit) {
+                return Err(AppendError::BatchTooLarge { partition: *partition, size: total, limit });
+            }
+        }
+        Ok(())
     }
 
     /// Checks the batches of an atomic append, and sorts them by shard.
-    fn split_by_shard(
-        &self,
-        partitions: &[Partition],
-        batches: Vec<(Option<Offset>, Batch)>,
-    ) -> Result<Vec<ShardParts>, AppendError> {
-        if let Some(gone) = self.find_deleted(partitions) {
-            return Err(AppendError::NoSuchPartition(gone));
-        }
-        let (mut total, limit) = (0, self.inner.limits.batch_bytes_max);
+    fn split_by_shard(&self, parts: Vec<Part>) -> Result<Vec<ShardParts>, AppendError> {
+        self.check_shapes(&parts)?;
         let mut by_shard: Vec<ShardParts> = Vec::new();
-        for (index, (partition, (expected, batch))) in partitions.iter().zip(batches).enumerate() {
-            let bytes_max = check_batch_shape(&self.inner.limits, partition.id, &batch)?;
-            total += bytes_max;
-            if total > u64::from(limit) {
-                return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
-            }
-            let mailbox = &partition.link.mailbox;
-            let part = Part { partition: partition.id, batch: Content::Batch(batch), expected, bytes_max };
-            match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
+        for (index, part) in parts.into_iter().enumerate() {
+            let shard = self.link(part.partition).mailbox.shard();
+            match by_shard.iter_mut().find(|known| known.shard == shard) {
                 Some(known) => {
                     known.indexes.push(index);
                     known.parts.push(part);
                 }
-                None => by_shard.push(ShardParts {
-                    shard: mailbox.shard(),
-                    indexes: vec![index],
-                    parts: [part].into(),
-                }),
+                None => by_shard.push(ShardParts { shard, indexes: vec![index], parts: [part].into() }),
             }
         }
         if by_shard.len() > 1 {
@@ -203,11 +224,13 @@ impl Log {
     fn send_atomic(
         &self,
         destinations: &[Destination],
+        place: Option<Place>,
         by_shard: Vec<ShardParts>,
+        names: Names,
         slot: Arc<Slot<AtomicAppendResult>>,
     ) -> Sent {
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
-        let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
+        let mailboxes: Vec<_> = by_shard.iter().map(|each| Arc::clone(&link(each.shard).mailbox)).collect();
         // Check all shards first: once one part is sent, all parts must be.
         if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
             return Err(error);
@@ -231,15 +254,28 @@ impl Log {
             let bytes = each.parts.iter().map(|part| part.bytes_max).sum::<u64>() + ATOMIC_OVERHEAD;
             exceeds_short_file(bytes, self.inner.wal_file_bytes)
         };
-        let needs_votes =
-            spans && (by_shard.iter().zip(&mailboxes).any(may_refuse) || by_shard.iter().any(is_large));
-        let atomic = AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot);
+        let is_refusable = spans
+            && (names == Names::Unchecked
+                || by_shard.iter().zip(&mailboxes).any(may_refuse)
+                || by_shard.iter().any(is_large));
+        let mut refusable = lock(&self.inner.refusable);
+        // If an earlier append is refused and lost, this one must be refused too.
+        let has_fences = || self.links().iter().any(|link| link.mailbox.losses().has_fences());
+        let needs_votes = is_refusable || (spans && (refusable.strong_count() > 0 || has_fences()));
+        let batches = by_shard.iter().map(|each| each.parts.len()).sum();
+        let atomic =
+            AtomicAppend::new(transaction, mailboxes, batches, destinations.to_vec(), needs_votes, slot);
+        if is_refusable && place.is_none() {
+            *refusable = Arc::downgrade(&atomic);
+        }
+        drop(refusable);
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let loss_epoch = destinations[indexes[0]].epoch;
+            let guard =
+                place.clone().map_or_else(|| Guard::Epoch(destinations[indexes[0]].epoch), Guard::Guest);
             let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
-            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, guard };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(waiter) => waiting.extend(waiter),
                 Err((request, error)) => request.refuse(error),

@@ -9,12 +9,16 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use thalweg_io::mutex::lock;
+use thalweg_io::socket::Directory;
 use thalweg_io::{signals, small_file, staging};
 
+use crate::api::guests::backup::back_up_as_guest;
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::ticket::Ticket;
-use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
+use crate::backup::{
+    ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status, resolve_target,
+};
 use crate::config::Config;
 use crate::files::names::{REPAIRED_NAME, file_number};
 use crate::files::store_record::{STORE_NAME, store_url};
@@ -26,6 +30,13 @@ type BackupResult = Result<BackupProgress, BackupError>;
 
 /// A file in the data directory with the start of its last successful backup, in decimal ms.
 const LAST_BACKUP_NAME: &str = "LAST-BACKUP";
+
+/// Where a backup goes.
+pub(super) enum Target {
+    Path(PathBuf),
+    /// A name in a directory that a guest has passed.
+    Passed(Directory, PathBuf),
+}
 
 /// What backups need of a log that has locked its data directory.
 pub(super) struct BackupSource {
@@ -81,8 +92,27 @@ impl BackupSource {
         Some(())
     }
 
-    fn run(&self, log: &Log, job: Job, path: &Path) -> BackupResult {
+    fn run(&self, log: &Log, target: &Target, status: Arc<Status>) -> BackupResult {
         let _one_at_a_time = self.running.lock();
+        let place = match target {
+            Target::Passed(directory, name) => (directory.path(), name.clone()),
+            Target::Path(path) => {
+                while let Some(guest) = log.guest() {
+                    if status.is_cancelled.load(Ordering::Relaxed) {
+                        return Err(BackupError::Cancelled);
+                    } else if let Some(progress) = back_up_as_guest(guest, log, path, &status)? {
+                        return Ok(progress);
+                    }
+                }
+                resolve_target(path)?
+            }
+        };
+        // A former guest's log has another source by now.
+        let source = log.inner.backups.get().filter(|source| !std::ptr::eq(&***source, self));
+        if let Some(source) = source {
+            return source.run(log, target, status);
+        }
+        let job = log.backup_job(status);
         let own = self.update_marker(|marker| {
             if marker.restore_id == 0 {
                 marker.restore_id = staging::random_id();
@@ -92,7 +122,7 @@ impl BackupSource {
         let store = store_url(&self.root)
             .map_err(|source| BackupError::Io { path: self.root.join(STORE_NAME), source })?;
         let job = Job { own: own.unwrap_or_default(), repaired_ms: self.repaired_ms()?, store, ..job };
-        let ended = job.run_blocking(&self.root, path, self.limits);
+        let ended = job.run_blocking(&self.root, place, self.limits);
         let started_ms =
             ended.inspect_err(|error| _ = self.scrub_if_corrupt(log, error))?.max(0).unsigned_abs();
         log.show_last_backup(started_ms);
@@ -138,8 +168,13 @@ impl Log {
     /// never published: the backup takes the intact copy of a segment, or fails.
     /// [`restore`](crate::restore) makes a data directory from it.
     pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
+        let path = path.as_ref();
+        self.backup_to(Target::Path(std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
+    }
+
+    pub(super) fn backup_to(&self, target: Target) -> Backup {
         let status = Arc::<Status>::default();
-        let started = self.start_backup(path.as_ref(), status.clone());
+        let started = self.start_backup(target, status.clone());
         Backup { result: started.unwrap_or_else(|error| Ticket::ready(Err(error))), status }
     }
 
@@ -155,7 +190,7 @@ impl Log {
     }
 
     pub(super) fn backup_job(&self, status: Arc<Status>) -> Job {
-        let mailboxes = self.links().iter().map(|link| link.mailbox.clone()).collect();
+        let mailboxes = self.links().iter().map(|link| Arc::clone(&link.mailbox)).collect();
         let (identity, own) = (self.identity(), Marker::default());
         Job {
             mailboxes,
@@ -168,17 +203,20 @@ impl Log {
         }
     }
 
-    fn start_backup(&self, path: &Path, status: Arc<Status>) -> Result<Ticket<BackupResult>, BackupError> {
+    fn start_backup(&self, target: Target, status: Arc<Status>) -> Result<Ticket<BackupResult>, BackupError> {
         self.check_process()?;
         let source = self.inner.backups.get().ok_or(BackupError::Unsupported)?.clone();
-        let io = |source| BackupError::Io { path: path.to_owned(), source };
-        let path = std::path::absolute(path).map_err(io)?;
-        let (log, job, slot) = (self.clone(), self.backup_job(status), Arc::new(Slot::new()));
-        let ticket = Ticket::sent_in_parts(&job.mailboxes[0], slot.clone(), Vec::new());
+        let (Target::Path(path) | Target::Passed(_, path)) = &target;
+        let (log, path, slot) = (self.clone(), path.clone(), Arc::new(Slot::new()));
+        let io = {
+            let path = path.clone();
+            |source| BackupError::Io { path, source }
+        };
+        let ticket = Ticket::sent_in_parts(&self.links()[0].mailbox, slot.clone(), Vec::new());
         let run = move || {
             // A cluster's transactions wait while its backup begins.
             log.yield_to_shards();
-            let result = catch_unwind(AssertUnwindSafe(|| source.run(&log, job, &path)));
+            let result = catch_unwind(AssertUnwindSafe(|| source.run(&log, &target, status)));
             let panicked = |_| Err(BackupError::Io { path, source: io::Error::other("the backup panicked") });
             slot.fill(result.unwrap_or_else(panicked));
         };

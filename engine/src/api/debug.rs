@@ -2,10 +2,11 @@
 
 use std::fmt::{Debug, Formatter, Result};
 
+use crate::api::creating::Creating;
 use crate::api::engine::Engine;
 use crate::api::feed::Feed;
 use crate::api::fetching::Fetching;
-use crate::api::log::{Creating, Log};
+use crate::api::log::Log;
 use crate::api::lookup::Lookup;
 use crate::api::owned::OwnedShard;
 use crate::api::replica::OpeningReplica;

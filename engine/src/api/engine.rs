@@ -1,6 +1,7 @@
 //! The engine: a data directory with a pinned thread per shard.
 
 use std::ops::Deref;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
@@ -9,34 +10,37 @@ use std::time::Duration;
 use thalweg_io::boot::{self, BackendKind, Chosen};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::sim::Process;
-use thalweg_io::spin::SpinWait;
 use thalweg_io::{BlockingBackend, DirLock, OpenMode, Reactor, pin, signals};
 
 use crate::api::archive::{attach_archive, default_archive};
 use crate::api::cores::claim_cores;
+use crate::api::guests::member::{self, Member};
+use crate::api::guests::opening::open_shared;
+use crate::api::links::make_log;
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::memory::Allotment;
-use crate::api::partition::ShardLink;
 use crate::api::tiering::{NoUploads, OwnedTier, add_gate};
 use crate::api::{exit, in_memory};
 use crate::append::progress::ProgressPage;
+use crate::config::access::MemberLock;
 use crate::config::commit_choice::CommitChoice;
 use crate::config::memory::resolved;
-use crate::config::{Config, ConfigError};
+use crate::config::{Access, Config, ConfigError};
 use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::closing::{EXIT_TIMEOUT, Phase};
-use crate::mailbox::slot::{SlotPool, block_on};
+use crate::mailbox::slot::block_on;
 use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_atomic, superblock,
 };
 use crate::recovery::recover::{RecoverError, RecoveryReport};
 use crate::scheduler::Device;
 use crate::shard::thread::{Channels, Opened, ThreadStart, run};
+use crate::superblock::Superblock;
 
 /// How long to wait for the previous owner's writes to complete before reporting the directory as locked.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open data directory, with a pinned thread for each shard.
 ///
@@ -65,6 +69,8 @@ pub struct Engine {
     chosen: Chosen,
     commit: CommitChoice,
     tier: ProcessLocal<Option<Box<dyn OwnedTier>>>,
+    /// The thread of a shared log, which owns the real engine, if this process has one.
+    member: ProcessLocal<Option<(Arc<Member>, JoinHandle<Result<(), AppendError>>)>>,
     // Declared last, so that the lock and the cores are released after the threads have ended.
     _held: Option<(Arc<DirLock>, pin::Claim, Allotment)>,
 }
@@ -78,7 +84,7 @@ struct Starting {
 
 impl Engine {
     /// Opens a data directory, and creates it if it does not exist. This locks the directory, starts a thread
-    /// for each shard, and runs recovery.
+    /// for each shard, and runs recovery. A [shared log](Access) that has an owner is joined instead.
     ///
     /// It opens no object store. For `tiered` partitions, call `thalweg_remote::open` instead.
     /// If the directory has a store, [`close`](Self::close) fails once such a partition has got new records.
@@ -160,36 +166,62 @@ impl Engine {
             log.limit_close(Duration::ZERO);
         }
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
-        let commit = CommitChoice::unused("the log is in memory", false);
-        let (threads, tier) = (ProcessLocal::new(threads), ProcessLocal::new(None));
-        Engine { log, threads, reports, chosen, commit, tier, _held: None }
+        Engine::of(log, threads, reports, chosen, CommitChoice::unused("the log is in memory", false))
+    }
+
+    fn of(
+        log: Log,
+        threads: Vec<JoinHandle<()>>,
+        reports: Vec<RecoveryReport>,
+        chosen: Chosen,
+        commit: CommitChoice,
+    ) -> Engine {
+        let (threads, tier, member) =
+            (ProcessLocal::new(threads), ProcessLocal::new(None), ProcessLocal::new(None));
+        Engine { log, threads, reports, chosen, commit, tier, member, _held: None }
+    }
+
+    /// The program's handle for this engine, which the thread of a shared log will own.
+    pub(super) fn facade(&self) -> Engine {
+        Engine::of(
+            self.log.clone(),
+            Vec::new(),
+            self.reports.clone(),
+            self.chosen.clone(),
+            self.commit.clone(),
+        )
+    }
+
+    pub(super) fn of_guest(log: Log) -> Engine {
+        const REASON: &str = "the log was opened as a guest";
+        let chosen = Chosen { kind: BackendKind::Blocking, reason: Some(REASON.to_owned()) };
+        Engine::of(log, Vec::new(), Vec::new(), chosen, CommitChoice::unused(REASON, true))
+    }
+
+    pub(super) fn join_member(&mut self, member: Arc<Member>, thread: JoinHandle<Result<(), AppendError>>) {
+        exit::register(&self.log, Some(member.clone()));
+        *self.member = Some((member, thread));
     }
 
     fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
+        if mode != OpenMode::Read && config.access != Access::Exclusive {
+            let cores = cores.map(<[usize]>::to_vec);
+            return open_shared(config, None, move |config| Engine::open_as(config, mode, cores.as_deref()));
+        }
         config.validate()?;
-        let root = config.data_dir.clone();
+        let (root, member_lock) = (config.data_dir.clone(), config.member_lock.take());
         let io = |source| OpenError::Io { path: root.clone(), source };
         let writes = mode != OpenMode::Read;
-        let lock = Arc::new(if writes {
-            boot::create_data_dir(&root).map_err(io)?;
-            DirLock::acquire(&root, LOCK_TIMEOUT)?
-        } else {
-            boot::device_of(&root).map_err(io)?; // reports a missing directory, not its lock file
-            DirLock::acquire_shared(&root, LOCK_TIMEOUT)?
-        });
+        let lock = match &member_lock {
+            Some(MemberLock(lock)) => lock.clone(),
+            None => Arc::new(lock_directory(&root, writes)?),
+        };
         let memory = if writes { Allotment::take(&mut config) } else { Allotment::take_to_read(&mut config) };
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {
             tracing::warn!(reason, "io_uring is unavailable; shards fall back to blocking I/O");
         }
-        let superblock = {
-            let backend = BlockingBackend::without_threads(&root).map_err(io)?;
-            let reactor = Reactor::new(backend).erased();
-            match writes {
-                true => reactor.block_on(superblock(&reactor, &config))?,
-                false => reactor.block_on(existing_superblock(&reactor, &config))?,
-            }
-        };
+        let superblock = read_superblock(&config, writes)?;
         let claim = claim_cores(&config, cores, superblock.shards.into());
         let core = |shard: u16| claim.cores().get(usize::from(shard)).copied();
         let commit = match writes {
@@ -224,8 +256,11 @@ impl Engine {
             let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
-        let mut engine =
-            Engine::finish_open(&config, starting, chosen, commit, (lock.clone(), claim, memory))?;
+        let held = (lock.clone(), claim, memory);
+        let mut engine = Engine::finish_open(&config, starting, chosen, commit, held)?;
+        if member_lock.is_some() {
+            engine.log.inner.is_shared.get_or_init(|| ());
+        }
         if writes {
             page.announce(&lock);
             engine.begin_writing(&config);
@@ -238,7 +273,7 @@ impl Engine {
     fn begin_writing(&mut self, config: &Arc<Config>) {
         self.owns_directory(config);
         *self.tier = NoUploads::of(&self.log);
-        exit::register(self);
+        exit::register(self, None);
         block_on(self.warm_up(config.prefault_cache, config.prepare_log));
     }
 
@@ -257,8 +292,9 @@ impl Engine {
             Ok(log) => {
                 log.runs_on(held.1.cores().to_vec());
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
-                let (threads, tier) = (ProcessLocal::new(threads.collect()), ProcessLocal::new(None));
-                Ok(Engine { log, threads, reports, chosen, commit, tier, _held: Some(held) })
+                let mut engine = Engine::of(log, threads.collect(), reports, chosen, commit);
+                engine._held = Some(held);
+                Ok(engine)
             }
             Err(error) => {
                 // Close the shards that did open, because they hold the directory's lock.
@@ -303,6 +339,9 @@ impl Engine {
     /// Maintenance gets 10 s. A rewrite that began within a minute of the opening is completed even if it
     /// takes longer, so that short runs catch up. Uploads go on until none has made progress for 10 s.
     ///
+    /// If another process of a [shared log](Access) waits to take over, maintenance is left to that, and
+    /// uploads get 1 s. A guest's close only waits until its own appends are durable.
+    ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
     /// [`AppendError::EarlierAppendLost`] if a refusal is unread, or was lost without a `resume`: see
@@ -310,7 +349,7 @@ impl Engine {
     /// is failing. [`AppendError::NotUploaded`] if the object store lacks records, which stay on disk.
     pub fn close(mut self) -> Result<(), AppendError> {
         let uploaded = self.shut_down();
-        self.log.how_it_ended().and(uploaded.map_err(AppendError::NotUploaded))
+        self.log.how_it_ended().and(uploaded)
     }
 
     /// As [`close`](Self::close), but maintenance and uploads get `timeout`, and the next opening goes on
@@ -324,9 +363,14 @@ impl Engine {
     }
 
     /// Returns why the object store is not up to date. A second call does nothing.
-    fn shut_down(&mut self) -> Result<(), Arc<str>> {
+    fn shut_down(&mut self) -> Result<(), AppendError> {
         if self.threads.is_inherited() {
             return Ok(());
+        }
+        let mut closed = Ok(());
+        if let Some((member, thread)) = self.member.take() {
+            member.advance_to(member::Phase::Closing);
+            closed = thread.join().unwrap_or(Err(AppendError::OwnerLost("a thread has panicked".into())));
         }
         let uploaded = self.tier.take().map_or(Ok(()), |tier| {
             self.log.release_held_appends();
@@ -343,7 +387,7 @@ impl Engine {
             let _ = thread.join();
         }
         exit::unregister(&self.log);
-        uploaded
+        closed.and(uploaded.map_err(AppendError::NotUploaded))
     }
 }
 
@@ -351,6 +395,12 @@ impl Engine {
 pub fn own_tier(engine: &mut Engine, tier: Box<dyn OwnedTier>) {
     add_gate(&engine.log);
     *engine.tier = Some(tier);
+}
+
+/// Whether this is a program's handle of a shared log, whose real engine another thread or process has.
+#[must_use]
+pub fn is_shared_handle(engine: &Engine) -> bool {
+    engine.member.is_some()
 }
 
 impl Deref for Engine {
@@ -364,9 +414,30 @@ impl Deref for Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.log.limit_close(EXIT_TIMEOUT);
-        if let Err(reason) = self.shut_down() {
+        if let Err(AppendError::NotUploaded(reason)) = self.shut_down() {
             tracing::warn!(%reason, "dropped without `close`: the next opening brings the store up to date");
         }
+    }
+}
+
+fn lock_directory(root: &Path, writes: bool) -> Result<DirLock, OpenError> {
+    let io = |source| OpenError::Io { path: root.to_owned(), source };
+    if writes {
+        boot::create_data_dir(root).map_err(io)?;
+        Ok(DirLock::acquire(root, LOCK_TIMEOUT)?)
+    } else {
+        boot::device_of(root).map_err(io)?; // reports a missing directory, not its lock file
+        Ok(DirLock::acquire_shared(root, LOCK_TIMEOUT)?)
+    }
+}
+
+/// A process that `writes` formats a directory that has no superblock.
+fn read_superblock(config: &Config, writes: bool) -> Result<Superblock, OpenError> {
+    let io = |source| OpenError::Io { path: config.data_dir.clone(), source };
+    let reactor = Reactor::new(BlockingBackend::without_threads(&config.data_dir).map_err(io)?).erased();
+    match writes {
+        true => reactor.block_on(superblock(&reactor, config)),
+        false => reactor.block_on(existing_superblock(&reactor, config)),
     }
 }
 
@@ -392,38 +463,6 @@ fn open_shards(starting: &[Starting], opened: &mut Vec<Opened>) -> Result<Vec<At
         }
     }
     first_error.map_or(Ok(atomics), Err)
-}
-
-/// The most response slots that a shard keeps for reuse by appends.
-const SLOTS_KEPT_MAX: usize = 4096;
-/// The same for writes to replicas.
-const WRITE_SLOTS_KEPT_MAX: usize = 256;
-
-/// Builds the log's handle from its open shards.
-pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_atomic: u64) -> Result<Log, OpenError> {
-    let limits = Arc::new(config.limits.clone());
-    // Not on the shard's thread, which is pinned and would count one core.
-    for opened in opened.iter().filter(|_| config.threads.poll_us > 0) {
-        opened.mailbox.lookup_spin.get_or_init(|| SpinWait::new(config.threads.poll_us));
-    }
-    opened.iter().for_each(|opened| _ = opened.mailbox.appenders.config.set(config.clone()));
-    let links = opened.iter().map(|opened| ShardLink {
-        mailbox: opened.mailbox.clone(),
-        pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX, config.threads.poll_us)),
-        write_pool: Arc::new(SlotPool::new(WRITE_SLOTS_KEPT_MAX, config.threads.poll_us)),
-        limits: limits.clone(),
-        fetch_bytes_max: config.read.fetch_bytes_max,
-        ahead: opened.ahead.clone(),
-    });
-    let (identity, file_bytes) = opened.first().map_or((0, 0), |it| (it.directory, it.wal_file_bytes));
-    let log =
-        Log::new(links.collect(), identity, file_bytes, limits.clone(), next_atomic, config.opaque.clone());
-    for (name, id) in opened.iter().flat_map(|opened| &opened.partitions) {
-        if !log.add_found(name.clone(), *id) {
-            return Err(OpenError::TwoOfAName { name: name.to_string() });
-        }
-    }
-    Ok(log)
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use thalweg_io::mutex::lock;
 
+use crate::api::guests::guest::reply;
+use crate::api::guests::protocol::{Call, Reply};
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::ticket::Ticket;
@@ -72,10 +74,26 @@ impl Log {
     /// As `erase`.
     pub async fn erase_async(&self, options: EraseOptions) -> Result<Erased, EraseError> {
         self.check_process()?;
+        let Some(guest) = self.guest() else { return self.erase_here(options, false).await };
+        // The owner may be a program without subscriptions.
+        let erase_cursors = self.extension::<Erasers>().cursors.get().copied();
+        if let Some(erase_cursors) = erase_cursors.filter(|_| self.partition(CURSORS_PARTITION).is_ok()) {
+            erase_cursors(self.clone()).await?;
+        }
+        let call = Call::Erase { options, has_erased_cursors: erase_cursors.is_some() };
+        guest.ask(self, call, reply!(Reply::Erased(erased) => erased)).await
+    }
+
+    pub(super) async fn erase_here(
+        &self,
+        options: EraseOptions,
+        has_erased_cursors: bool,
+    ) -> Result<Erased, EraseError> {
         let (erasers, mut erased) = (self.extension::<Erasers>(), Erased::default());
         erased.remains.extend([Remains::Backups, Remains::Readers, Remains::FreedBlocks]);
         let cursors = self.partition(CURSORS_PARTITION).ok().map(|partition| partition.id());
         match (cursors, erasers.cursors.get()) {
+            _ if has_erased_cursors => {}
             (Some(_), Some(erase_cursors)) => erase_cursors(self.clone()).await?,
             (Some(_), None) => _ = erased.remains.insert(Remains::Cursors),
             (None, _) => {}

@@ -116,11 +116,20 @@ impl Partition {
     pub(super) async fn earlier_appends(&self) -> Result<Offset, FetchError> {
         self.link.mailbox.check_process()?;
         let _flushing = self.link.mailbox.begin_flush();
+        self.await_appends(true).await
+    }
+
+    /// As [`earlier_appends`](Self::earlier_appends), but it ends no linger.
+    pub(super) async fn lingering_appends(&self) -> Result<Offset, FetchError> {
+        self.await_appends(false).await
+    }
+
+    async fn await_appends(&self, is_flush: bool) -> Result<Offset, FetchError> {
         if let Some(appender) = self.link.mailbox.appenders.writing(self.id) {
             let end = appender.end();
             appender.wait_for(self.link.mailbox.driver.get().copied(), || appender.has_stored(end)).await?;
         }
-        let mut unflushed = self.latest().await?;
+        let mut unflushed = self.ask_latest(is_flush).await?;
         while !unflushed.is_empty() {
             let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
             unflushed.start = match self.fetch(unflushed.start, options).await {

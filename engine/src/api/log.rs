@@ -3,13 +3,18 @@
 
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::mutex::lock;
-use thalweg_io::{Clock, small_file};
+use thalweg_io::{Clock, monotonic, small_file};
 
 use crate::api::backup::BackupSource;
+use crate::api::creating::Creating;
+use crate::api::guests::guest::{Guest, changed, reply};
+use crate::api::guests::protocol::{Call, Reply, Settings};
+use crate::api::log_ext::LogExt;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::partition_ext::PartitionExt;
 use crate::api::replica::OpeningReplica;
@@ -20,16 +25,20 @@ use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, 
 use crate::files::store_record::STORE_NAME;
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::atomic::AtomicAppend;
 use crate::mailbox::closing::Phase;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::ControlError;
-use crate::mailbox::slot::Driver;
+use crate::mailbox::slot::{Driver, sleep};
 use crate::metrics::ShardStats;
 use crate::record::OpaqueFormat;
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
+
+/// How long `open_or_create` waits for another process that is creating the same partition.
+const CREATION_WAIT_NS: u64 = 30_000_000_000;
 
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
 ///
@@ -44,7 +53,19 @@ use crate::wal::control::Control;
 /// ```
 #[derive(Clone)]
 pub struct Log {
-    pub(super) inner: Arc<ProcessLocal<Inner>>,
+    pub(super) inner: Handle,
+}
+
+/// Dereferences to the log's state. After a guest's takeover, that is the state of its own engine.
+#[derive(Clone)]
+pub(super) struct Handle(pub Arc<ProcessLocal<Inner>>);
+
+impl std::ops::Deref for Handle {
+    type Target = ProcessLocal<Inner>;
+
+    fn deref(&self) -> &ProcessLocal<Inner> {
+        self.0.guest.get().and_then(|guest| guest.owner.get()).map_or(&self.0, |owner| &owner.inner.0)
+    }
 }
 
 pub(super) struct Inner {
@@ -58,6 +79,8 @@ pub(super) struct Inner {
     /// Ensures that atomic appends reach every mailbox in the same order, which recovery relies on.
     pub atomic_order: Arc<Mutex<()>>,
     pub next_atomic: AtomicU64,
+    /// The last cross-shard append that a shard may refuse for a cause of its own.
+    pub refusable: Mutex<Weak<AtomicAppend>>,
     pub backups: OnceLock<Arc<BackupSource>>,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
@@ -69,6 +92,9 @@ pub(super) struct Inner {
     pub in_memory: OnceLock<()>,
     /// Set if new partitions are local by default, even if the data directory has a store.
     pub skips_default_tiering: OnceLock<()>,
+    /// Set if other processes can write to it.
+    pub is_shared: OnceLock<()>,
+    guest: OnceLock<Arc<Guest>>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
@@ -102,8 +128,35 @@ impl Log {
             cores: OnceLock::new(),
             in_memory: OnceLock::new(),
             skips_default_tiering: OnceLock::new(),
+            refusable: Mutex::default(),
+            is_shared: OnceLock::new(),
+            guest: OnceLock::new(),
         };
-        Log { inner: Arc::new(ProcessLocal::new(inner)) }
+        Log { inner: Handle(Arc::new(ProcessLocal::new(inner))) }
+    }
+
+    pub(super) fn become_guest(&self, guest: Arc<Guest>, config: &Config) {
+        self.inner.backups.get_or_init(|| BackupSource::new(config));
+        self.inner.is_shared.get_or_init(|| ());
+        self.inner.guest.get_or_init(|| guest);
+        super::tiering::apply_record(self, &config.data_dir);
+    }
+
+    /// The way to the owner, while this process is a guest.
+    pub(super) fn guest(&self) -> Option<&Guest> {
+        self.inner.guest.get().map(|guest| &**guest)
+    }
+
+    /// Whether another process owns this [shared log](crate::config::Access). Once it is false, it stays so.
+    #[must_use]
+    pub fn is_guest(&self) -> bool {
+        self.guest().is_some()
+    }
+
+    /// Asks the owner for names. None in the owner.
+    fn ask_names(&self, call: impl FnOnce() -> Call) -> Option<Result<Vec<Partition>, AppendError>> {
+        let names = self.guest()?.ask(self, call(), reply!(Reply::Names(names) => Ok(names))).wait();
+        Some(names.map(|names| names.into_iter().map(|(name, id)| self.handle(name, id)).collect()))
     }
 
     /// Records that the calling thread drives the log's shards.
@@ -182,7 +235,7 @@ impl Log {
     /// Lets the appends go on that wait for uploads, now and later, so that they are stored.
     pub(super) fn release_held_appends(&self) {
         if let Some(gate) = self.links()[0].mailbox.gate.get() {
-            gate.end(self.links().iter().map(|link| &link.mailbox));
+            gate.end(self.links().iter().map(|link| &*link.mailbox));
         }
     }
 
@@ -196,11 +249,11 @@ impl Log {
         &self.inner.links
     }
 
-    fn link(&self, id: PartitionId) -> &ShardLink {
+    pub(super) fn link(&self, id: PartitionId) -> &ShardLink {
         &self.inner.links[id.0 as usize % self.inner.links.len()]
     }
 
-    fn handle(&self, name: Arc<str>, id: PartitionId) -> Partition {
+    pub(super) fn handle(&self, name: Arc<str>, id: PartitionId) -> Partition {
         Partition::new(id, name, self.link(id).clone())
     }
 
@@ -258,13 +311,26 @@ impl Log {
         let partition = self.partition(name).or_else(|_| {
             self.check_may_wait()?;
             let _one_at_a_time = lock(&self.inner.creating);
-            self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error))
+            self.create_or_find(name, config)
         })?;
         let restating = partition.restate(config);
         if self.check_may_wait().is_ok() || restating.is_ready() {
             restating.wait()?;
         }
         Ok(partition)
+    }
+
+    fn create_or_find(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
+        let start = monotonic();
+        loop {
+            let found = self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error));
+            // Another process may be creating it.
+            let is_pending = matches!(found, Err(ControlError::NameTaken(_))) && self.ended().is_none();
+            if !(is_pending && self.is_shared()) || monotonic().since(start) > CREATION_WAIT_NS {
+                return found;
+            }
+            sleep(Duration::from_millis(1));
+        }
     }
 
     /// Starts to create a partition. Many creations can be in flight at once.
@@ -291,6 +357,9 @@ impl Log {
         config: PartitionConfig,
         shard: Option<usize>,
     ) -> OpeningReplica {
+        if self.is_guest() {
+            return OpeningReplica::new(async { Err(AppendError::OwnerOnly("replicas".into()).into()) });
+        }
         let config = shard.map_or(config, |shard| config.with_shard(shard));
         let creating = self.start_create_as(name, config.for_opening());
         OpeningReplica::new(async { Ok(creating.await?) })
@@ -317,10 +386,15 @@ impl Log {
             Some(wanted) => shard == wanted,
             None => self.inner.links[shard].mailbox.refusal().is_none(),
         };
-        let reserved = check_name(name, self.inner.limits.name_bytes_max)
+        let checked = check_name(name, self.inner.limits.name_bytes_max)
             .and_then(|()| self.check_settings(&config))
-            .and_then(|()| Ok(self.check_process()?))
-            .and_then(|()| self.inner.directory.reserve(name, serves));
+            .and_then(|()| Ok(self.check_process()?));
+        if let Some(guest) = self.guest() {
+            let ask =
+                |()| (name.into(), guest.ask(self, Call::Create(name.into(), Settings::of(config)), changed));
+            return Creating { log: self.clone(), started: Some(checked.map(ask)) };
+        }
+        let reserved = checked.and_then(|()| self.inner.directory.reserve(name, serves));
         let started = reserved.map(|(naming, shard)| {
             // The shard assigns the real id, which from then on identifies the partition's shard.
             let (link, name) = (&self.inner.links[shard], naming.name().clone());
@@ -330,24 +404,34 @@ impl Log {
         Creating { log: self.clone(), started: Some(started) }
     }
 
-    /// The partition of that name.
+    /// The partition of that name. A guest of a shared log blocks while it asks the owner.
     ///
     /// # Errors
     /// [`ControlError::NoSuchPartition`].
     pub fn partition(&self, name: &str) -> Result<Partition, ControlError> {
         self.check_process()?;
-        let found = self.inner.directory.find(name);
-        let (name, id) = found.ok_or_else(|| ControlError::NoSuchPartition(format!("{name:?}")))?;
-        Ok(self.handle(name, id))
+        let found = match self.ask_names(|| Call::Find(name.to_owned())) {
+            Some(found) => found?.pop(),
+            None => self.inner.directory.find(name).map(|(name, id)| self.handle(name, id)),
+        };
+        found.ok_or_else(|| ControlError::NoSuchPartition(format!("{name:?}")))
     }
 
-    /// All partitions, by name; none in a forked child.
+    /// All partitions, by name; none where [`try_partitions`](Self::try_partitions) fails.
     #[must_use]
     pub fn partitions(&self) -> Vec<Partition> {
-        if self.inner.is_inherited() {
-            return Vec::new();
-        }
-        self.inner.directory.list().into_iter().map(|(name, id)| self.handle(name, id)).collect()
+        self.try_partitions().unwrap_or_default()
+    }
+
+    /// All partitions, by name.
+    ///
+    /// # Errors
+    /// [`AppendError::Forked`] in a forked child, and in a guest that is closed or has lost its owner.
+    pub fn try_partitions(&self) -> Result<Vec<Partition>, AppendError> {
+        self.check_process()?;
+        self.ask_names(|| Call::List).unwrap_or_else(|| {
+            Ok(self.inner.directory.list().into_iter().map(|(name, id)| self.handle(name, id)).collect())
+        })
     }
 
     /// Deletes a partition with its records, and waits until that is durable. Then its name is free.
@@ -368,9 +452,15 @@ impl Log {
         &self,
         name: &str,
     ) -> Result<Ticket<Result<PartitionId, ControlError>>, ControlError> {
-        let partition = self.partition(name)?;
+        Ok(self.delete_found(self.partition(name)?))
+    }
+
+    pub(super) fn delete_found(&self, partition: Partition) -> Ticket<Result<PartitionId, ControlError>> {
+        if let Some(guest) = self.guest() {
+            return guest.ask(self, Call::Delete(partition.name.to_string(), partition.id), changed);
+        }
         let naming = Naming::taken(&self.inner.directory, partition.name);
-        Ok(partition.link.name(Control::Delete { partition: partition.id }, naming))
+        partition.link.name(Control::Delete { partition: partition.id }, naming)
     }
 
     /// A snapshot of a shard's counters and latencies; none if it has ended.
@@ -391,44 +481,5 @@ impl Log {
     #[must_use]
     pub fn ended(&self) -> Option<AppendError> {
         self.inner.links.iter().find_map(|link| link.mailbox.ended().cloned())
-    }
-}
-
-/// A pending creation of a partition: a future that can also be waited for. Dropping it discards the result,
-/// but the partition is still created.
-#[must_use = "the partition exists when this resolves"]
-pub struct Creating {
-    log: Log,
-    #[allow(clippy::type_complexity)]
-    started: Option<Result<(Arc<str>, Ticket<Result<PartitionId, ControlError>>), ControlError>>,
-}
-
-impl Creating {
-    /// Blocks until the creation is durable.
-    ///
-    /// # Errors
-    /// [`ControlError`].
-    pub fn wait(self) -> Result<Partition, ControlError> {
-        crate::mailbox::slot::block_on(self)
-    }
-}
-
-impl Future for Creating {
-    type Output = Result<Partition, ControlError>;
-
-    fn poll(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Self::Output> {
-        use std::task::Poll;
-        let (name, mut ticket) = match self.started.take().expect("polled until it resolves, and not after") {
-            Ok(started) => started,
-            Err(error) => return Poll::Ready(Err(error)),
-        };
-        let Poll::Ready(made) = std::pin::Pin::new(&mut ticket).poll(context) else {
-            self.started = Some(Ok((name, ticket)));
-            return Poll::Pending;
-        };
-        Poll::Ready(made.map(|id| self.log.handle(name, id)))
     }
 }

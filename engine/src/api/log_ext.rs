@@ -10,8 +10,9 @@ use std::time::Duration;
 use thalweg_io::mutex::lock;
 use thalweg_io::priority;
 
+use crate::api::creating::Creating;
 use crate::api::feed::Feed;
-use crate::api::log::{Creating, Log};
+use crate::api::log::Log;
 use crate::api::ticket::Ticket;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -82,6 +83,14 @@ pub trait LogExt {
     /// The reason that [`refuse_tiered_appends`](Self::refuse_tiered_appends) has set, if any.
     #[must_use]
     fn tiered_refusal(&self) -> Option<Arc<str>>;
+
+    /// Whether this is a guest of a shared log whose directory has an object store.
+    #[must_use]
+    fn is_guest_with_store(&self) -> bool;
+
+    /// Whether other processes can write to the log.
+    #[must_use]
+    fn is_shared(&self) -> bool;
 
     /// The directory's format version. 0 unless it is open for writing.
     #[must_use]
@@ -186,7 +195,7 @@ impl LogExt for Log {
 
     fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>) {
         if let Some(gate) = self.links()[0].mailbox.gate.get() {
-            let mailboxes = self.links().iter().map(|link| &link.mailbox);
+            let mailboxes = self.links().iter().map(|link| &*link.mailbox);
             let stopped =
                 self.tiered_refusal().map(AppendError::NotOwner).or(stopped.map(AppendError::UploadsStopped));
             gate.set(full.collect(), stopped, mailboxes);
@@ -201,6 +210,14 @@ impl LogExt for Log {
 
     fn tiered_refusal(&self) -> Option<Arc<str>> {
         self.links()[0].mailbox.not_owner()
+    }
+
+    fn is_guest_with_store(&self) -> bool {
+        self.is_guest() && self.links()[0].mailbox.gate.get().is_some()
+    }
+
+    fn is_shared(&self) -> bool {
+        self.inner.is_shared.get().is_some()
     }
 
     fn format_version(&self) -> u8 {

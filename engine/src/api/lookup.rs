@@ -145,9 +145,13 @@ impl Partition {
 
     /// The offsets from the durable end to the end of all earlier appends.
     pub(super) async fn latest(&self) -> Result<std::ops::Range<Offset>, FetchError> {
-        let found =
-            send(self.id, &self.link, ReadFrom::Latest, FetchOptions::default(), FetchKind::Plain, true)
-                .await?;
+        self.ask_latest(false).await
+    }
+
+    /// For a guest's flush, the owner responds once those appends are durable.
+    pub(super) async fn ask_latest(&self, is_flush: bool) -> Result<std::ops::Range<Offset>, FetchError> {
+        let options = FetchOptions { wait: is_flush, ..FetchOptions::default() };
+        let found = send(self.id, &self.link, ReadFrom::Latest, options, FetchKind::Plain, true).await?;
         Ok(found.next..found.end)
     }
 }

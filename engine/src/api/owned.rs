@@ -12,7 +12,7 @@ use thalweg_io::boot::{self, BackendKind};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{Backend, Bell, DirLock, Nanos, Reactor};
 
-use crate::api::engine::make_log;
+use crate::api::links::make_log;
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
 use crate::api::memory::Allotment;
@@ -125,6 +125,10 @@ pub struct OwnedShard {
 }
 
 fn take_one_shard(config: &mut Config) -> Result<(), ConfigError> {
+    if config.access != crate::config::Access::Exclusive {
+        let rule = "an `OwnedShard` cannot be shared; open an `Engine`".to_owned();
+        return Err(ConfigError { key: "access", value: format!("{:?}", config.access), rule });
+    }
     let shards = *config.shards.get_or_insert(1);
     (shards == 1).ok_or_else(|| ConfigError {
         key: "shards",

@@ -12,18 +12,20 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::burst::{burst_blocking, burst_here};
+use crate::mailbox::chain::Guard;
 use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::refusal::{Destination, Refusal};
+use crate::mailbox::relay::Route;
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part, TrimKind,
 };
 use crate::mailbox::slot::{Receipt, Slot, SlotPool};
 use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::write::WriteResult;
-use crate::mailbox::{Mailbox, Refused, Request};
+use crate::mailbox::{Refused, Request};
 use crate::record::Batch;
 use crate::wal::control::Control;
 
@@ -45,7 +47,7 @@ pub(crate) type AppendPool = Arc<SlotPool<AppendResult>>;
 /// A handle's connection to its shard.
 #[derive(Clone)]
 pub(crate) struct ShardLink {
-    pub mailbox: Arc<Mailbox>,
+    pub mailbox: Route,
     pub pool: AppendPool,
     pub write_pool: Arc<SlotPool<WriteResult>>,
     pub limits: Arc<LimitsConfig>,
@@ -168,7 +170,7 @@ impl Partition {
         batch: impl Into<Batch>,
         options: AppendOptions,
     ) -> Ticket<AppendResult> {
-        let mailbox = &self.link.mailbox;
+        let mailbox: &Arc<_> = &self.link.mailbox;
         let made =
             self.request(batch.into(), options, |batch, bytes_max| Content::new(batch, bytes_max, mailbox));
         match made.and_then(|made| mailbox.check_backlog().and(mailbox.check_held([self.id])).map(|()| made))
@@ -237,7 +239,7 @@ impl Partition {
             ack: options.ack,
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,
-            loss_epoch,
+            guard: Guard::Epoch(loss_epoch),
         };
         Ok((request, slot))
     }
@@ -343,7 +345,7 @@ impl Partition {
     }
 
     /// A live view of the partition's start and end offsets, which is read without a request to the shard;
-    /// none if the partition was deleted or the engine is closed.
+    /// none if the partition was deleted or the engine is closed, and in a guest of a shared log.
     pub fn watermarks(&self) -> Ticket<Option<Watermarks>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::Watermarks(self.id, slot))
     }
@@ -357,7 +359,7 @@ impl std::fmt::Debug for Partition {
 
 impl ShardLink {
     /// Requests a change to the partition table.
-    fn control(&self, control: Control) -> Ticket<Result<PartitionId, ControlError>> {
+    pub(super) fn control(&self, control: Control) -> Ticket<Result<PartitionId, ControlError>> {
         self.send_control(control, TrimKind::Local, None)
     }
 

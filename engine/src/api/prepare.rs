@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::api::guests::guest::reply;
+use crate::api::guests::protocol::{Call, Reply};
 use crate::api::log::Log;
 use crate::api::ticket::Ticket;
 use crate::mailbox::Request;
@@ -30,6 +32,9 @@ impl Log {
         }
         if self.inner.in_memory.get().is_some() {
             return Ticket::ready(Ok(()));
+        }
+        if let Some(guest) = self.guest() {
+            return guest.ask(self, Call::Prepare, reply!(Reply::Prepared(prepared) => prepared));
         }
         let (links, slot) = (self.links(), Arc::new(Slot::new()));
         let (reply, mut waiting) = (PrepareReply::new(slot.clone(), links.len()), Vec::new());

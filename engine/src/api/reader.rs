@@ -15,7 +15,7 @@ pub use records::{Records, Streaming};
 
 use self::scan::Scan;
 use self::tombstones::Tombstones;
-use crate::api::partition::ShardLink;
+use crate::api::partition::{Partition, ShardLink};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::mailbox::slot::{block_on, poll_for};
@@ -102,11 +102,17 @@ pub trait Source: Send + Unpin {
     /// Those of the reader.
     fn seek(&mut self, scan: &mut Scan, from: ReadFrom) -> Result<(), Self::Error>;
 
+    /// Serves [`Reader::durable_end`].
+    ///
+    /// # Errors
+    /// Those of the reader.
+    fn durable_end(&mut self, scan: &Scan) -> Result<Offset, Self::Error>;
+
     /// Turns the error of a fetch into the reader's.
     fn explain(&self, error: FetchError) -> Self::Error;
 }
 
-/// The [`Source`] of a [`Partition`](crate::Partition)'s reader: the partition's shard.
+/// The [`Source`] of a [`Partition`]'s reader: the partition's shard.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Direct;
@@ -145,6 +151,16 @@ impl Source for Direct {
         Ok(())
     }
 
+    fn durable_end(&mut self, scan: &Scan) -> Result<Offset, FetchError> {
+        let partition = Partition::new(scan.fetcher.partition, "".into(), scan.fetcher.link.clone());
+        let end = match partition.describe().wait() {
+            Some(info) => info.flushed,
+            None => block_on(partition.latest())?.start,
+        };
+        // The next owner of a shared log may have other records at the offsets that were read.
+        scan.fetcher.check_owner().map(|()| end)
+    }
+
     fn explain(&self, error: FetchError) -> FetchError {
         error
     }
@@ -156,6 +172,13 @@ impl Reader {
         scan.seek(from);
         Reader::of(scan, Direct)
     }
+}
+
+/// Sets the level of a reader that has returned nothing yet.
+#[must_use]
+pub fn with_level(mut reader: Reader, level: ReadLevel) -> Reader {
+    reader.scan.fetcher.level = level;
+    reader
 }
 
 /// Makes `reader` that of a position which its caller stores, and which has met `tombstones` so far.
@@ -225,6 +248,15 @@ impl<S: Source> Reader<S> {
     #[must_use]
     pub fn position(&self) -> Offset {
         self.scan.position()
+    }
+
+    /// The offset up to which the records that it has returned are durable. It is below the
+    /// [`position`](Self::position) only at [`ReadLevel::Accepted`], and it does not wait for a commit.
+    ///
+    /// # Errors
+    /// See [`Reader`].
+    pub fn durable_end(&mut self) -> Result<Offset, S::Error> {
+        Ok(self.source.durable_end(&self.scan)?.min(self.scan.position()))
     }
 
     /// Whether the reader has reached the end that [`to_end`](Self::to_end) or [`until`](Self::until) has

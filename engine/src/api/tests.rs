@@ -76,7 +76,7 @@ fn open(disk: &SimDisk, cut: impl FnOnce(&Recovering) -> Option<GroupNumber>) ->
     let cut = cut(&recovering);
     let opening = finish_open(&reactor, recovering, cut, crate::scheduler::Device::new(), &config);
     let (shard, opened) = reactor.block_on(opening).unwrap();
-    let log = crate::api::engine::make_log(&config, std::slice::from_ref(&opened), 1).unwrap();
+    let log = crate::api::links::make_log(&config, std::slice::from_ref(&opened), 1).unwrap();
     (shard, log)
 }
 

@@ -70,7 +70,7 @@ impl<T, E: From<AppendError>> Response for Result<T, E> {
 impl<T> Response for Option<T> {
     fn failure(error: AppendError) -> Self {
         // In a forked child, the logger may be locked forever.
-        if error != AppendError::Forked {
+        if !matches!(error, AppendError::Forked | AppendError::Closed) {
             tracing::error!("{error}");
         }
         None
@@ -139,6 +139,14 @@ impl<T> Ticket<T> {
     /// The responder, if it is in the parent of this process.
     fn inherited(&self) -> Option<&Responder<T>> {
         self.responder.as_ref().filter(|responder| responder.origin.is_inherited())
+    }
+
+    /// Ready when [`wait`](Self::wait) would not block.
+    pub(crate) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        match &self.slot {
+            Some(slot) if self.inherited().is_none() => slot.poll_ready(context),
+            _ => Poll::Ready(()),
+        }
     }
 
     /// Whether the result is ready. It takes no lock.
@@ -232,10 +240,6 @@ impl<T> Unpin for Ticket<T> {}
 /// Resolves when [`Ticket::wait`] would not block, and leaves the result unread. The bindings read it only
 /// when they hand it to the program, so that a refusal which never gets there counts as a loss.
 pub async fn finished<T>(ticket: Ticket<T>) -> Ticket<T> {
-    std::future::poll_fn(|context| match &ticket.slot {
-        Some(slot) if ticket.inherited().is_none() => slot.poll_ready(context),
-        _ => Poll::Ready(()),
-    })
-    .await;
+    std::future::poll_fn(|context| ticket.poll_ready(context)).await;
     ticket
 }

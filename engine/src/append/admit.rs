@@ -16,10 +16,19 @@ pub(crate) fn check_batch_shape(
     partition: PartitionId,
     batch: &Batch,
 ) -> Result<u64, AppendError> {
-    if batch.count() == 0 {
+    check_shape(limits, partition, batch.count(), batch.encoded_len_max())
+}
+
+/// As [`check_batch_shape`], for a batch of `count` records that takes at most `size` bytes.
+pub(crate) fn check_shape(
+    limits: &LimitsConfig,
+    partition: PartitionId,
+    count: u32,
+    size: u64,
+) -> Result<u64, AppendError> {
+    if count == 0 {
         return Err(AppendError::EmptyBatch(partition));
     }
-    let size = batch.encoded_len_max();
     if size > u64::from(limits.batch_bytes_max) {
         return Err(AppendError::BatchTooLarge { partition, size, limit: limits.batch_bytes_max });
     }

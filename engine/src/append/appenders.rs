@@ -1,8 +1,8 @@
 //! Opens and closes appenders, and decides when the shard looks at their buffers.
 //!
-//! The shard looks only when a commit may start, because each look costs an appender a cache miss. From then
-//! on, the records are ordinary batches in its queue. Appenders together queue at most one commit group, and
-//! so leave other appends their share.
+//! The shard looks only when a commit may start, because each look costs an appender a cache miss. Only an
+//! early reader makes it look during a commit too. From then on, the records are ordinary batches in its
+//! queue. Appenders together queue at most one commit group, and so leave other appends their share.
 
 use crate::append::committer::{Committer, NextGroup};
 use crate::append::group::MERGED_BYTES_MAX;
@@ -42,6 +42,7 @@ impl Pipeline {
             return Err(AppendError::AppenderRefused { partition: id, reason });
         }
         partition.has_appender = true;
+        state.early.have_appenders |= state.early.contains(id);
         status.set_needs_keys(partition.config.compact);
         let next_offset = partition.log_end;
         let batch_bytes_max = MERGED_BYTES_MAX.min(self.config.limits.batch_bytes_max) as usize;
@@ -57,12 +58,36 @@ impl Pipeline {
             && appenders.queued_bytes() == 0
             && doorbell.shard.arm(|| appenders.have_records(doorbell))
     }
+
+    /// The same for the appenders that have early readers, also with a write in flight.
+    pub(super) fn watch_early_appenders(&self, state: &State) -> bool {
+        let doorbell = &self.mailbox.appenders.doorbell.0;
+        state.awaits_early_records()
+            && doorbell.shard.arm(|| state.appenders.have_early_records(doorbell, &state.early))
+    }
 }
 
 impl Committer {
     /// As [`Pipeline::watch_appenders`], in any state of the shard.
     pub(crate) fn watch_appenders(&self) -> bool {
-        self.in_flight.is_empty() && self.pipeline.watch_appenders(&self.core.state())
+        let state = self.core.state();
+        (self.in_flight.is_empty() && self.pipeline.watch_appenders(&state))
+            || (self.looks_early() && self.pipeline.watch_early_appenders(&state))
+    }
+
+    fn looks_early(&self) -> bool {
+        self.core.state().awaits_early_records() && self.takes_appends_at_once()
+    }
+
+    /// Queues the records that early readers wait for, after [`look_at_appenders`](Self::look_at_appenders).
+    pub(super) fn look_at_appenders_early(&mut self) {
+        if !self.looks_early() {
+            return;
+        }
+        let (doorbell, now) = (&self.core.mailbox.appenders.doorbell.0, self.core.reactor.now());
+        if self.core.state_mut().queue_appended_early(doorbell, now) {
+            self.core.polling.borrow_mut().worked(now);
+        }
     }
 
     /// Queues the appenders' records if they may start a commit group. Returns whether there were any.

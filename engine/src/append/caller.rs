@@ -107,7 +107,9 @@ impl Loan {
         // In the loan from the start, so that the shard can fail the group if a derived state panics.
         let formed = self.in_flight.insert(pipeline.form(state, now, is_plain)?);
         pipeline.mailbox.forecast.set_busy(true, now);
-        pipeline.mailbox.appenders.doorbell.0.shard.disarm();
+        if !state.early.have_appenders {
+            pipeline.mailbox.appenders.doorbell.0.shard.disarm();
+        }
         let write = pipeline.lay_out(state, formed, self.stamp, self.host.wall_ms());
         formed.formed_at = self.host.now();
         self.submitted.push(Submission::of(formed));
@@ -194,6 +196,7 @@ impl Commit for Loan {
             || self.is_marker_late()
             || self.needs_blocks()
             || (!self.is_writing() && self.pipeline.watch_appenders(&self.state))
+            || self.pipeline.watch_early_appenders(&self.state)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The open group: appends that get their offsets before their group can be written.
 //!
-//! An append with `Ack::Accepted` waits for no write in flight. It joins the open group together with the
-//! plain appends around it, and that group is the next to be written. Its space is reserved, so only a
-//! failure of the whole shard can lose it. The records are still laid out once, when the write starts. Only
-//! readers that do not wait for the sync get a copy before that.
+//! An append with `Ack::Accepted` waits for no write in flight, nor does one that an early reader wants. It
+//! joins the open group together with the plain appends around it, and that group is the next to be written.
+//! Its space is reserved, so only a failure of the whole shard can lose it. The records are still laid out
+//! once, when the write starts. Only readers that do not wait for the sync get a copy before that.
 
 use thalweg_io::{BLOCK, Nanos};
 
@@ -22,8 +22,10 @@ use crate::state::State;
 /// Whether the first queued request is an append to one partition. Replicas are left out, because their feeds
 /// learn of a batch only when its write starts.
 fn may_join(state: &State) -> bool {
-    let Some(Arrival::Append(request)) = state.arrivals.front().map(|queued| &queued.arrival) else {
-        return false;
+    let request = match state.arrivals.front().map(|queued| &queued.arrival) {
+        Some(Arrival::Append(request)) => request,
+        // It writes nothing, and must not hold up the appends behind it.
+        first => return matches!(first, Some(Arrival::Latest(_))),
     };
     let is_replica = |id| state.partitions.get(id).is_some_and(|it| it.replica.is_some());
     !matches!(request.reply, AppendReply::Atomic(_))

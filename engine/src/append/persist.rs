@@ -138,13 +138,13 @@ impl Pipeline {
         formed.is_unwritten = active.position > active.filled_to;
         let ends_in_extension = active.position > active.listed_len;
         active.seal_within(ends_in_extension.then_some(0), now_ms);
-        let spanning = formed.atomics.iter().filter(|(part, _)| part.atomic.spans_shards());
-        active.last_atomic =
-            spanning.map(|(part, _)| part.atomic.transaction).fold(active.last_atomic, u64::max);
+        let spanning = formed.atomics.iter().map(|(part, _)| &part.atomic).filter(|it| it.spans_shards());
+        active.last_atomic = spanning.map(|atomic| atomic.transaction).fold(active.last_atomic, u64::max);
         state.record_placed(&formed.placed, now_ms);
         let Some(bytes) = state.cache.publish(lead + padded) else { unreachable!("space was reserved") };
         send_to_feeds(state, formed);
         share(state, &bytes[lead..], stamp.files_recycled, formed);
+        state.sweep_early_readers(now_ms);
         for request in state.take_early_readers(formed.placed.iter().map(|it| it.partition)) {
             serve_from_memory(&self.config.read, state, request);
         }

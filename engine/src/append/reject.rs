@@ -16,7 +16,9 @@ impl Pipeline {
     /// The report of a lost append that `arrival` was queued after, if there is one.
     pub(super) fn loss_before(&self, arrival: &Arrival) -> Option<AppendError> {
         let Arrival::Append(request) = arrival else { return None };
-        request.check_losses(self.mailbox.losses()).err()
+        // The vote has checked that. A later loss is of an append whose ticket was held until then.
+        let has_vote = matches!(&request.reply, AppendReply::Atomic(part) if part.atomic.needs_votes);
+        request.check_losses(&self.mailbox).err().filter(|_| !has_vote)
     }
 
     /// Step 1 for the append at the head of the queue.
@@ -27,7 +29,7 @@ impl Pipeline {
         }
         // An appender has its own guard against gaps, and others' losses do not concern it.
         if !matches!(request.reply, AppendReply::Appender(_)) {
-            request.check_losses(self.mailbox.losses())?;
+            request.check_losses(&self.mailbox)?;
         }
         admit(&self.mailbox, &state.partitions, request, self.config.opaque.is_some())?;
         let Some(gate) = self.mailbox.active_gate() else { return Ok(()) };

@@ -36,6 +36,7 @@ impl Committer {
             return false;
         }
         let has_looked = self.look_at_appenders();
+        self.look_at_appenders_early();
         if self.admit_early() | self.write_open() {
             return true;
         } else if self.has_open_group() {

@@ -40,7 +40,7 @@ impl Committer {
             None => {
                 let admitted =
                     |()| admit(&core.mailbox, &state.partitions, request, core.config.opaque.is_some());
-                let Err(error) = request.check_losses(core.mailbox.losses()).and_then(admitted) else {
+                let Err(error) = request.check_losses(&core.mailbox).and_then(admitted) else {
                     self.voted = Some(part.atomic.clone());
                     part.atomic.approve();
                     return true;

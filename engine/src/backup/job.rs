@@ -1,7 +1,7 @@
 //! One backup, from locking its target to replacing it.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,16 +40,30 @@ fn error_at(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |source| BackupError::Io { path: path.to_owned(), source }
 }
 
+/// Splits the absolute path of a backup into its parent, which it creates, and its name.
+pub(crate) fn resolve_target(path: &Path) -> Result<(PathBuf, PathBuf), BackupError> {
+    staging::resolve(path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput => BackupError::Target { path: path.to_owned(), reason: error.to_string() },
+        _ => error_at(path)(error),
+    })
+}
+
 impl Job {
-    /// Backs up the data directory `root` to `path`, on this thread. Both paths are absolute. Returns the
-    /// backup's start time, in ms since the Unix epoch.
-    pub(crate) fn run_blocking(&self, root: &Path, path: &Path, limits: Limits) -> Result<i64, BackupError> {
-        let (parent, name) = staging::resolve(path).map_err(|error| match error.kind() {
-            ErrorKind::InvalidInput => {
-                BackupError::Target { path: path.to_owned(), reason: error.to_string() }
-            }
-            _ => error_at(path)(error),
-        })?;
+    /// Backs up the data directory `root` to `name` in `parent`, on this thread. Both directories are
+    /// absolute. Returns the backup's start time, in ms since the Unix epoch.
+    pub(crate) fn run_blocking(
+        &self,
+        root: &Path,
+        (parent, name): (PathBuf, PathBuf),
+        limits: Limits,
+    ) -> Result<i64, BackupError> {
+        let path = &parent.join(&name);
+        if path.is_symlink() {
+            return Err(BackupError::Target {
+                path: path.to_owned(),
+                reason: "it is a symbolic link".to_owned(),
+            });
+        }
         if is_reserved(&name) {
             let reason = "the end of its name is reserved for temporary directories".to_owned();
             return Err(BackupError::Target { path: path.to_owned(), reason });

@@ -18,7 +18,7 @@ mod target;
 mod tree;
 
 pub use error::BackupError;
-pub(crate) use job::Job;
+pub(crate) use job::{Job, resolve_target};
 pub(crate) use marker::{MARKER_NAME, Marker};
 pub use progress::BackupProgress;
 pub(crate) use progress::Status;

@@ -48,6 +48,13 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    pub(crate) fn set(&self, progress: BackupProgress) {
+        self.total_bytes.store(progress.total_bytes, Relaxed);
+        self.copied_bytes.store(progress.copied_bytes, Relaxed);
+        self.linked_bytes.store(progress.linked_bytes, Relaxed);
+        self.reused_bytes.store(progress.reused_bytes, Relaxed);
+    }
+
     pub(crate) fn progress(&self) -> BackupProgress {
         BackupProgress {
             copied_bytes: self.copied_bytes.load(Relaxed),

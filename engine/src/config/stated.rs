@@ -114,7 +114,7 @@ settings! {
 }
 
 /// What the log notes about a [`PartitionConfig`]: which of its settings are stated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Stated {
     asked: Asked,
     /// In a partition's settings, what its program last stated. In a request, the statement of an opening.
@@ -123,7 +123,7 @@ pub struct Stated {
 
 /// What a caller has asked for through methods. It is not stored, and does not count in comparisons: settings
 /// with the same values are equal.
-#[derive(Clone, Copy, Debug, Default, Eq)]
+#[derive(Clone, Copy, Debug, Default, Eq, serde::Serialize, serde::Deserialize)]
 struct Asked {
     /// The settings that it has named, one bit for each. None if it has only assigned fields.
     named: Option<u16>,
@@ -141,7 +141,7 @@ impl Hash for Asked {
 }
 
 /// The values that a program has stated for a partition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Statement {
     /// Whether the program has made it under the present rule. Otherwise it is empty, or from release 0.2.0.
     pub is_current: bool,
@@ -303,6 +303,13 @@ impl PartitionConfig {
         };
         SETTINGS.iter().find(is_unclear).map(|setting| setting.name)
     }
+}
+
+/// Reads the name of a setting.
+pub(crate) fn deserialize_name<'de, D: serde::Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
+    let name = <String as serde::Deserialize>::deserialize(from)?;
+    let known = SETTINGS.iter().map(|setting| setting.name).find(|known| *known == name);
+    known.ok_or_else(|| serde::de::Error::custom("unknown setting"))
 }
 
 #[cfg(test)]

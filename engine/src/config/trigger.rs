@@ -12,7 +12,7 @@ const QUIET_BYTES_PER_MS: u64 = 1000;
 ///
 /// It is not stored: call [`set_compaction_trigger`](crate::Partition::set_compaction_trigger) after each
 /// opening.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct CompactionTrigger {
     /// Compact when this share of the sealed bytes is dirty, 0 to 1.

@@ -14,7 +14,7 @@ use crate::ids::{Offset, PartitionId, ShardId};
 /// orders.flush().wait()?; // now it is durable
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Ack {
     /// When a completed sync covers every byte of it: it survives a power cut.
     #[default]
@@ -37,7 +37,7 @@ pub enum Ack {
 /// assert_eq!(appended.base_offset..appended.end_offset(), Offset(0)..Offset(2));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Appended {
     /// Offset of the first record.
     pub base_offset: Offset,
@@ -67,7 +67,7 @@ impl Appended {
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The partition does not exist, or was deleted.
@@ -238,10 +238,18 @@ pub enum AppendError {
     WouldWaitForItself,
     /// The handle was inherited through `fork`. The log and its requests go on in the parent.
     #[error(
-        "the log belongs to the parent process: a forked child can only open it for reading. A server must \
-         open its log after the fork, in one worker with threads, or in a directory for each worker"
+        "the log belongs to the parent process: a forked child cannot use its handles. Open the log \
+         after the fork, as a shared log if several processes write"
     )]
     Forked,
+    /// The owner of a [shared log](crate::config::Access) was killed, has stopped or does not respond.
+    /// Whether this call took effect is not known, and it is never sent again. Later calls go to the next
+    /// owner.
+    #[error("the outcome is unknown, because the shared log has lost its owner: {0}")]
+    OwnerLost(Arc<str>),
+    /// A guest of a [shared log](crate::config::Access) cannot do this.
+    #[error("only the owner of a shared log can have {0}, and this process is a guest")]
+    OwnerOnly(Arc<str>),
 }
 
 impl AppendError {

@@ -18,7 +18,9 @@ use thalweg_io::mutex::lock;
 use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{AppendError, Appended};
-use crate::mailbox::refusal::{Destination, ErrorReply, Refusal};
+use crate::mailbox::chain::Place;
+use crate::mailbox::refusal::{Destination, ErrorReply, GrowingRefusal};
+use crate::mailbox::request::Part;
 use crate::mailbox::slot::Slot;
 
 /// The slot for the result of an atomic append.
@@ -32,7 +34,9 @@ pub(crate) struct AtomicAppend {
     pub shards: Vec<ShardId>,
     /// The mailboxes of those shards, which may have to be woken to publish.
     pub mailboxes: Vec<Arc<Mailbox>>,
-    /// The partition of each batch.
+    /// Whether the shards vote before any stores its part.
+    pub needs_votes: bool,
+    /// The partition of each batch. Empty for the append of a guest, which tracks its own losses.
     destinations: Vec<Destination>,
     state: Mutex<State>,
     /// Shards that have yet to approve their expected offsets.
@@ -45,12 +49,15 @@ struct State {
     appended: Vec<Option<Appended>>,
     failed: Option<AppendError>,
     slot: Option<AtomicSlot>,
+    /// Set by the first failure.
+    refusal: Option<GrowingRefusal>,
 }
 
 impl AtomicAppend {
     pub(crate) fn new(
         transaction: u64,
         mailboxes: Vec<Arc<Mailbox>>,
+        batches: usize,
         destinations: Vec<Destination>,
         needs_votes: bool,
         slot: AtomicSlot,
@@ -63,10 +70,12 @@ impl AtomicAppend {
             unpublished: AtomicU32::new(shards.len() as u32),
             shards,
             mailboxes,
+            needs_votes,
             state: Mutex::new(State {
-                appended: vec![None; destinations.len()],
+                appended: vec![None; batches],
                 failed: None,
                 slot: Some(slot),
+                refusal: None,
             }),
             destinations,
         })
@@ -152,12 +161,24 @@ impl AtomicPart {
     /// As [`fail`](Self::fail), but returns where to send the error, if it is the append's first.
     pub(crate) fn fail_quietly(&self, error: &AppendError) -> Option<ErrorReply> {
         let mut state = self.atomic.state();
-        state.failed.get_or_insert_with(|| error.clone());
+        let (first_error, slot) =
+            (state.failed.get_or_insert_with(|| error.clone()).clone(), state.slot.take());
+        if let Some(slot) = &slot {
+            state.refusal = Some(GrowingRefusal::of(slot));
+        }
+        // During a vote, each shard adds its partitions when it reaches its part: a loss refuses all that is
+        // queued, and another shard may still have older appends.
+        let is_voting = !self.atomic.is_approved();
+        let is_due =
+            |(index, _): &(usize, _)| if is_voting { self.indexes.contains(index) } else { slot.is_some() };
+        let destinations =
+            self.atomic.destinations.iter().enumerate().filter(is_due).map(|(_, to)| to.clone());
         // Under the lock, so that a shard that sees the failure also sees the loss.
-        let reply = state.slot.take().map(|slot| {
-            slot.track(Refusal::by_shard(error, &self.atomic.destinations));
-            ErrorReply::to(slot)
-        });
+        state
+            .refusal
+            .iter()
+            .for_each(|refusal| refusal.add(&first_error, &Vec::from_iter(destinations.clone())));
+        let reply = slot.map(ErrorReply::to);
         drop(state);
         self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
         reply
@@ -167,4 +188,14 @@ impl AtomicPart {
     pub(crate) fn failure(&self) -> Option<AppendError> {
         self.atomic.state().failed.clone()
     }
+}
+
+/// An atomic append before it is split by shard.
+pub(crate) struct AtomicRequest {
+    pub parts: Vec<Part>,
+    /// The partitions that have records in it.
+    pub destinations: Vec<Destination>,
+    /// Set for the append of a guest.
+    pub place: Option<Place>,
+    pub slot: AtomicSlot,
 }

@@ -8,7 +8,7 @@ use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 
 /// What [`Log::erase`](crate::Log::erase) removes first. By default it removes nothing more from the disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct EraseOptions {
     /// Compacts all compacted partitions up to their last durable record, regardless of `compact_lag_ms`.
     ///
@@ -22,7 +22,7 @@ pub struct EraseOptions {
 }
 
 /// The result of [`Log::erase`](crate::Log::erase).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Erased {
     /// The size of the segments that were written to replace others on disk.
@@ -32,7 +32,7 @@ pub struct Erased {
 }
 
 /// A kind of copy that [`Log::erase`](crate::Log::erase) does not reach. It always names the first three.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Remains {
     /// Backups and exports. Delete them, and make new ones.
@@ -88,7 +88,7 @@ impl fmt::Display for Remains {
 }
 
 /// Why some removed records may not have been erased. No live record is lost, and the call can be repeated.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum EraseError {
     /// The disk has no room for a new WAL file, or for the copy of a segment.

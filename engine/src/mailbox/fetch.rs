@@ -25,7 +25,7 @@ use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 /// assert_eq!(orders.read(ReadFrom::Offset(Offset(1))).to_end().records().count(), 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ReadFrom {
     /// At the oldest record that is kept when the reader first reads.
     Earliest,
@@ -49,12 +49,16 @@ pub enum ReadFrom {
 /// let reader = orders.read_with(ReadFrom::Latest, ReadLevel::Accepted);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ReadLevel {
     /// Records that survive a power cut.
     #[default]
     Flushed,
     /// Also records that are not durable yet, so a crash may lose records that were read.
+    /// [`Reader::durable_end`](crate::Reader::durable_end) tells how far they are safe.
+    ///
+    /// While a partition has such a reader, its appends and its appender's records wait for no commit in
+    /// flight, except as [`Ack::Accepted`](crate::Ack::Accepted) does. Each then takes a 64 B header on disk.
     Accepted,
 }
 
@@ -70,7 +74,7 @@ pub enum ReadLevel {
 /// assert!(matches!(trimmed, Err(FetchError::BelowLogStart { log_start: Offset(1), .. })));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum FetchError {
     /// The partition does not exist, or was deleted.
@@ -311,7 +315,7 @@ impl Unchecked {
 }
 
 /// What compaction had done to a partition once a fetch had read its records.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Compacted {
     /// The offset after the last tombstone that it has dropped.
     pub tombstones_end: Offset,
@@ -335,6 +339,8 @@ pub(crate) struct Found {
     pub log_start: Offset,
     /// The end of the visible records. For [`ReadFrom::Latest`], the first offset that the reader returns.
     pub end: Offset,
+    /// The records before this offset are durable.
+    pub durable_end: Offset,
     /// Whether the partition may have records after `end` that the reader cannot get.
     pub is_end_hidden: bool,
     pub compacted: Compacted,

@@ -140,6 +140,10 @@ impl Forecast {
         self.busy_since.load(Relaxed) != 0
     }
 
+    pub(crate) fn busy_since(&self) -> Option<Nanos> {
+        moment(&self.busy_since)
+    }
+
     pub(crate) fn set_lingering(&self, since: Option<Nanos>) {
         self.lingering_since.store(since.map_or(0, |since| since.0), Relaxed);
     }

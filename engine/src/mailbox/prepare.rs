@@ -8,7 +8,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::Slot;
 
 /// Why a log was not prepared. Unless it has ended, it works as an unprepared log does.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum PrepareError {
     /// The WAL files do not fit on the disk beside the space that the log keeps free.

@@ -138,7 +138,7 @@ impl QueryRequest {
 /// assert_eq!(info.log_start..info.flushed, Offset(0)..Offset(1));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct PartitionInfo {
     /// Its id.
     pub id: PartitionId,

@@ -1,17 +1,15 @@
 //! The bounded queue between callers and a shard.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
 use thalweg_io::mutex::lock;
 use thalweg_io::spin::SpinWait;
 
 use crate::clock::ClockGuard;
-use crate::config::MaintenanceConfig;
+use crate::config::{Config, MaintenanceConfig};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::appender::OpenAppenders;
@@ -21,13 +19,14 @@ use crate::mailbox::closing::Closing;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::gate::UploadGate;
+use crate::mailbox::lane::{Lane, WAITING_BYTES, Waiting};
 use crate::mailbox::linger::Linger;
 use crate::mailbox::priority::Classify;
 use crate::mailbox::progress::Progress;
 use crate::mailbox::refusal::ShardLosses;
-use crate::mailbox::request::{AppendRequest, Request};
+use crate::mailbox::relay::Relay;
+use crate::mailbox::request::Request;
 use crate::mailbox::slot::Driver;
-use crate::mailbox::write::WriteRequest;
 use crate::scheduler::SharedPolicy;
 
 /// Why a request was not queued.
@@ -41,68 +40,6 @@ pub(crate) enum Refused {
 /// The most bytes that appends with dropped tickets may hold while they wait for queue space. Their callers
 /// get no backpressure, so beyond this limit new appends are refused.
 const ABANDONED_BYTES_MAX: u64 = 1 << 30;
-/// The memory that a waiting request takes besides its records, bytes.
-const WAITING_BYTES: u64 = (size_of::<Waiting>() + 128) as u64;
-
-/// A request that found the queue full, and waits in its lane's `waiters`.
-pub(crate) struct Waiting {
-    request: Mutex<Option<Request>>,
-    /// The mailbox's total for dropped tickets. `charged` is this request's share of it.
-    abandoned_bytes: Arc<AtomicU64>,
-    charged: AtomicU64,
-}
-
-impl Waiting {
-    /// Called when the ticket is dropped. A read-only request is cancelled, and any other keeps waiting.
-    pub(crate) fn abandon(&self) {
-        let mut request = lock(&self.request);
-        match &*request {
-            Some(
-                Request::Append(AppendRequest { budget, .. }) | Request::Write(WriteRequest { budget, .. }),
-            ) => {
-                let bytes = budget + WAITING_BYTES;
-                self.charged.fetch_add(bytes, Ordering::Relaxed);
-                self.abandoned_bytes.fetch_add(bytes, Ordering::Relaxed);
-            }
-            None | Some(Request::Control(_) | Request::Appender(_)) => {}
-            Some(Request::Query(query)) if query.has_effect() => {}
-            Some(Request::Fetch(_) | Request::Query(_)) => *request = None,
-        }
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        self.abandoned_bytes.fetch_sub(*self.charged.get_mut(), Ordering::Relaxed);
-    }
-}
-
-/// A bounded queue, and the requests that wait for space in it, in FIFO order.
-struct Lane {
-    queue: ArrayQueue<Request>,
-    waiters: Mutex<VecDeque<Arc<Waiting>>>,
-    /// The length of `waiters`, readable without the lock.
-    waiter_count: AtomicUsize,
-}
-
-impl Lane {
-    fn new(requests_max: u32) -> Lane {
-        Lane {
-            queue: ArrayQueue::new(requests_max as usize),
-            waiters: Mutex::new(VecDeque::new()),
-            waiter_count: AtomicUsize::new(0),
-        }
-    }
-
-    fn has_waiters(&self) -> bool {
-        self.waiter_count.load(Ordering::Acquire) > 0
-    }
-
-    fn is_empty(&self) -> bool {
-        // Check the waiters first, so that a request that is moving to the queue is not missed.
-        !self.has_waiters() && self.queue.is_empty()
-    }
-}
 
 /// The bounded queue of one shard: `limits.queue_requests_max` requests, and
 /// `limits.queue_bytes_max` bytes of appends that are not acknowledged yet.
@@ -120,6 +57,8 @@ pub(crate) struct Mailbox {
     pub clock_guard: OnceLock<ClockGuard>,
     /// Set if the engine owns its tiered storage.
     pub gate: OnceLock<Arc<UploadGate>>,
+    /// Set in a guest of a shared log. It takes all requests, and the lanes stay empty.
+    pub relay: Option<Arc<dyn Relay>>,
     /// A forked child must touch no lock or queue here: another thread may have been using it.
     pub origin: Origin,
     /// The thread that drives an owned shard.
@@ -140,6 +79,7 @@ pub(crate) struct Mailbox {
     reads: Lane,
     bytes: AtomicU64,
     bytes_max: u64,
+    requests_max: usize,
     wake: Arc<Wake>,
     ended: OnceLock<AppendError>,
     /// Why the shard currently has no space for appends.
@@ -148,6 +88,8 @@ pub(crate) struct Mailbox {
     /// Bytes of waiting appends whose tickets were dropped.
     abandoned_bytes: Arc<AtomicU64>,
     losses: Arc<ShardLosses>,
+    /// Replaces `losses` in a former guest, whose losses and marks outlast its takeover.
+    pub inherited_losses: OnceLock<Arc<ShardLosses>>,
     /// The background job that was failing when the shard closed.
     failed_at_close: OnceLock<AppendError>,
 }
@@ -166,6 +108,7 @@ impl Mailbox {
             classify: OnceLock::new(),
             clock_guard: OnceLock::new(),
             gate: OnceLock::new(),
+            relay: None,
             origin: Origin::current(),
             driver: OnceLock::new(),
             callers: Callers::new(),
@@ -179,14 +122,28 @@ impl Mailbox {
             reads: Lane::new(requests_max),
             bytes: AtomicU64::new(0),
             bytes_max,
+            requests_max: requests_max as usize,
             wake,
             ended: OnceLock::new(),
             full: Mutex::new(None),
             closing: Closing::default(),
             abandoned_bytes: Arc::default(),
             losses: Arc::default(),
+            inherited_losses: OnceLock::new(),
             failed_at_close: OnceLock::new(),
         }
+    }
+
+    /// A guest's mailbox.
+    pub(crate) fn relaying(
+        shard: ShardId,
+        config: &Config,
+        wake: Arc<Wake>,
+        relay: Arc<dyn Relay>,
+    ) -> Mailbox {
+        let mailbox = Mailbox::new(shard, 1, config.limits.queue_bytes_max, wake);
+        let requests_max = config.limits.queue_requests_max as usize;
+        Mailbox { relay: Some(relay), requests_max, forecast: Forecast::new(config), ..mailbox }
     }
 
     pub(crate) fn shard(&self) -> ShardId {
@@ -205,17 +162,22 @@ impl Mailbox {
 
     /// Bytes of appends that are not acknowledged yet.
     pub(crate) fn queued_bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        self.relay.as_ref().map_or_else(|| self.bytes.load(Ordering::Relaxed), |relay| relay.backlog().1)
     }
 
     /// The shard's lost appends.
     pub(crate) fn losses(&self) -> &Arc<ShardLosses> {
-        &self.losses
+        self.inherited_losses.get().unwrap_or(&self.losses)
     }
 
     /// Refuses a new append while waiting appends with dropped tickets hold too much memory.
     pub(crate) fn check_backlog(&self) -> Result<(), AppendError> {
-        match self.abandoned_bytes.load(Ordering::Relaxed) > ABANDONED_BYTES_MAX {
+        // A guest does not track which tickets were dropped, and counts all.
+        let bytes = match self.relay.as_ref().map(|relay| relay.backlog()) {
+            Some((count, bytes)) => (bytes + count as u64 * WAITING_BYTES).saturating_sub(self.bytes_max),
+            None => self.abandoned_bytes.load(Ordering::Relaxed),
+        };
+        match bytes > ABANDONED_BYTES_MAX {
             true => Err(AppendError::Backlog { shard: self.shard, limit: ABANDONED_BYTES_MAX }),
             false => Ok(()),
         }
@@ -225,6 +187,15 @@ impl Mailbox {
     pub(crate) fn try_send(self: &Arc<Self>, request: Request) -> Result<(), Refused> {
         if self.ended().is_some() || !self.closing.admits(&request) {
             return Err(Refused::Ended(request, self.ended().cloned().unwrap_or(AppendError::Closed)));
+        }
+        if let Some(relay) = &self.relay {
+            if matches!(request, Request::Append(_)) && self.is_queue_full() {
+                burst::flush();
+                return Err(Refused::Full(request));
+            }
+            relay.send(self.shard, request);
+            self.wake_after_burst();
+            return Ok(());
         }
         let request = match request {
             // A query that was sent before a fetch takes effect before it.
@@ -266,6 +237,11 @@ impl Mailbox {
             Err(Refused::Ended(request, error)) => return Err((request, error)),
             Err(Refused::Full(request)) => request,
         };
+        if let Some(relay) = &self.relay {
+            relay.send(self.shard, request);
+            self.wake();
+            return Ok(None);
+        }
         let lane = self.lane(&request);
         let waiting = Arc::new(Waiting {
             request: Mutex::new(Some(request)),
@@ -283,6 +259,13 @@ impl Mailbox {
         self.wake();
         self.refuse_if_ended();
         Ok(Some(waiting))
+    }
+
+    /// Wakes a guest's thread now, or leaves that to the end of this thread's burst.
+    pub(crate) fn wake_after_burst(self: &Arc<Self>) {
+        if !burst::join(self) {
+            self.wake();
+        }
     }
 
     fn lane(&self, request: &Request) -> &Lane {
@@ -376,7 +359,10 @@ impl Mailbox {
 
     /// Whether a new append would have to wait for space, whatever its size.
     pub(crate) fn is_queue_full(&self) -> bool {
-        self.arrivals.has_waiters() || self.arrivals.queue.is_full()
+        match self.relay.as_ref().map(|relay| relay.backlog()) {
+            Some((count, bytes)) => count >= self.requests_max || bytes >= self.bytes_max,
+            None => self.arrivals.has_waiters() || self.arrivals.queue.is_full(),
+        }
     }
 
     /// Whether no request is queued or waiting for space.
@@ -450,7 +436,7 @@ impl Mailbox {
 
     /// The error that `close` returns for a shard that did not halt, if any.
     pub(crate) fn close_error(&self) -> Option<AppendError> {
-        self.losses.check_close().err().or_else(|| self.failed_at_close.get().cloned())
+        self.losses().check_close().err().or_else(|| self.failed_at_close.get().cloned())
     }
 
     fn refuse_all(&self, error: &AppendError) {
@@ -464,25 +450,5 @@ impl Mailbox {
                 request.refuse(error.clone());
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::FileNumber;
-    use crate::mailbox::query::QueryRequest;
-    use crate::mailbox::slot::Slot;
-
-    #[test]
-    fn a_dropped_ticket_cancels_only_a_query_without_an_effect() {
-        let survives = |query| {
-            let request = Mutex::new(Some(Request::Query(query)));
-            let waiting = Waiting { request, abandoned_bytes: Arc::default(), charged: AtomicU64::new(0) };
-            waiting.abandon();
-            lock(&waiting.request).is_some()
-        };
-        assert!(survives(QueryRequest::Check(FileNumber(1), Arc::new(Slot::new()))));
-        assert!(!survives(QueryRequest::Stats(Arc::new(Slot::new()))));
     }
 }

@@ -1,6 +1,8 @@
 //! A refused append on its way to its caller, and the partitions that lose records if it never gets there.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+
+use thalweg_io::mutex::lock;
 
 use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
@@ -90,6 +92,55 @@ impl Receipt for Refusal {
         for (index, mut unread) in self.0.drain(..).enumerate() {
             unread.reports_fence.take_if(|_| index > 0 && planted(Planted::OnlyFirstFenceLifted));
             unread.received();
+        }
+    }
+}
+
+/// The refusal of an atomic append, to which each shard adds its partitions.
+#[derive(Clone)]
+pub(crate) struct GrowingRefusal(Arc<Mutex<Growing>>);
+
+enum Growing {
+    Unread(Refusal),
+    Received,
+    Lost,
+}
+
+/// The ticket's part of a [`GrowingRefusal`].
+struct GrowingReceipt(GrowingRefusal);
+
+impl GrowingRefusal {
+    /// Gives `slot` the receipt of a refusal that has no partitions yet.
+    pub(crate) fn of<T>(slot: &Slot<T>) -> GrowingRefusal {
+        let refusal = GrowingRefusal(Arc::new(Mutex::new(Growing::Unread(Refusal(Vec::new())))));
+        slot.track(GrowingReceipt(refusal.clone()));
+        refusal
+    }
+
+    /// As [`Refusal::by_shard`].
+    pub(crate) fn add(&self, error: &AppendError, destinations: &[Destination]) {
+        match &mut *lock(&self.0) {
+            Growing::Unread(refusal) => refusal.0.extend(Refusal::by_shard(error, destinations).0),
+            Growing::Received => Refusal::by_shard(error, destinations).received(),
+            Growing::Lost => drop(Refusal::by_shard(error, destinations)),
+        }
+    }
+}
+
+impl Receipt for GrowingReceipt {
+    fn received(&mut self) {
+        let mut growing = lock(&self.0.0);
+        if let Growing::Unread(mut refusal) = std::mem::replace(&mut *growing, Growing::Received) {
+            refusal.received();
+        }
+    }
+}
+
+impl Drop for GrowingReceipt {
+    fn drop(&mut self) {
+        let mut growing = lock(&self.0.0);
+        if let Growing::Unread(_) = *growing {
+            *growing = Growing::Lost;
         }
     }
 }

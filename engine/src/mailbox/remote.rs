@@ -176,6 +176,7 @@ impl RemoteFetch {
         let has_gaps = first.plus(records) < next && self.request.times.is_none();
         let RemoteFetch { start: log_start, end, is_end_hidden, compacted, .. } = self;
         let found = Found { batches, next, log_start, end, is_end_hidden, compacted, ..Found::default() };
+        let found = Found { durable_end: next, ..found };
         if !has_gaps {
             return self.request.slot.fill(Ok(found));
         }

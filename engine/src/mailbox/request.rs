@@ -10,11 +10,12 @@ use crate::mailbox::Mailbox;
 use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::appender::{AppenderRequest, AppenderStatus};
 use crate::mailbox::atomic::AtomicPart;
+use crate::mailbox::chain::Guard;
 use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::refusal::{Destination, ErrorReply, Refusal, ShardLosses};
+use crate::mailbox::refusal::{Destination, ErrorReply, Refusal};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::write::WriteRequest;
 use crate::wal::control::Control;
@@ -74,28 +75,42 @@ pub(crate) struct AppendRequest {
     pub reply: AppendReply,
     /// Bytes taken from the mailbox's budget, and released with the response.
     pub budget: u64,
-    /// [`ShardLosses::epoch`] when the caller made it.
-    pub loss_epoch: u64,
+    pub guard: Guard,
 }
 
 impl AppendRequest {
     /// Refuses the append if it was queued after a lost append to one of its partitions.
-    pub(crate) fn check_losses(&self, losses: &ShardLosses) -> Result<(), AppendError> {
-        self.parts.iter().try_for_each(|part| losses.check_queued(&part.partition, self.loss_epoch))
+    /// A guest's append gets that error after any refusal, and the guest then decides.
+    pub(crate) fn check_losses(&self, mailbox: &Mailbox) -> Result<(), AppendError> {
+        match &self.guard {
+            Guard::Epoch(epoch) => {
+                self.parts.iter().try_for_each(|part| mailbox.losses().check_queued(&part.partition, *epoch))
+            }
+            Guard::Guest(place) if place.follows_refusal(mailbox.shard()) => {
+                let (partition, cause) = (self.parts[0].partition, Arc::new(AppendError::Closed));
+                Err(AppendError::EarlierAppendLost { partition, cause })
+            }
+            Guard::Guest(_) => Ok(()),
+        }
     }
 
     /// Ends the append with an error on a running shard. It counts as lost if its ticket is dropped unread.
     /// Returns where to send the error, unless another part of an atomic append has failed first.
     pub(crate) fn reject_quietly(self, error: &AppendError, mailbox: &Mailbox) -> Option<ErrorReply> {
+        let is_lone_conflict =
+            matches!((&self.reply, error), (AppendReply::One(_), AppendError::UnexpectedOffset { .. }));
+        if let Guard::Guest(place) = &self.guard
+            && !is_lone_conflict
+        {
+            place.refuse(mailbox.shard());
+        }
         match self.reply {
             AppendReply::One(slot) => {
-                let destination = Destination {
-                    losses: mailbox.losses().clone(),
-                    shard: mailbox.shard(),
-                    partition: self.parts[0].partition,
-                    epoch: self.loss_epoch,
-                };
-                slot.track(Refusal::by_shard(error, &[destination]));
+                if let Guard::Epoch(epoch) = self.guard {
+                    let (losses, partition) = (mailbox.losses().clone(), self.parts[0].partition);
+                    let destination = Destination { losses, shard: mailbox.shard(), partition, epoch };
+                    slot.track(Refusal::by_shard(error, &[destination]));
+                }
                 Some(ErrorReply::to(slot))
             }
             AppendReply::Atomic(part) => part.fail_quietly(error),
@@ -150,7 +165,7 @@ impl ControlReply {
 }
 
 /// How far a trim reaches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum TrimKind {
     /// It removes only the disk's copy of the records.
     Local,
@@ -179,7 +194,7 @@ pub(crate) struct ControlRequest {
 /// assert!(matches!(again, Err(ControlError::NameTaken(_))));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum ControlError {
     /// A partition of that name exists, or a shard stopped while creating it. In the second case, reopening
@@ -291,7 +306,8 @@ pub enum ControlError {
         /// The partition.
         partition: PartitionId,
         /// The setting's name.
-        setting: &'static str,
+        #[serde(deserialize_with = "crate::config::stated::deserialize_name")]
+        setting: &'static std::primitive::str,
     },
     /// The chosen shard does not exist.
     #[error("there is no shard {wanted}; the log has {shards}")]

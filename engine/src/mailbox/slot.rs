@@ -215,6 +215,11 @@ pub fn poll_for<T>(timeout: Duration, mut poll: impl FnMut(&mut Context<'_>) -> 
     }
 }
 
+/// Submits this thread's burst, and sleeps.
+pub(crate) fn sleep(duration: Duration) {
+    let _ = poll_for(duration, |_| Poll::<()>::Pending);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use crate::config::ReadConfig;
 use crate::ids::Offset;
-use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
+use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom, Unchecked};
 use crate::paging::{PageError, load_page, read_page};
 use crate::planted::{Planted, planted};
 use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
@@ -61,7 +61,7 @@ pub(crate) fn serve_fetch(core: &Rc<Core>, request: FetchRequest) -> bool {
         return true;
     }
     let Some(request) = fetch_remote(core, request) else { return false };
-    note_early_reader(&mut core.state_mut(), &request);
+    core.state_mut().note_early_reader(&request);
     let found = lookup(&core.config.read, &core.state(), &request);
     match found {
         Lookup::Done(answer) => request.slot.fill(answer),
@@ -91,6 +91,7 @@ pub(super) fn response(state: &State, partition: &Partition, request: &FetchRequ
     Found {
         log_start: partition.log_start,
         end: visible_end(partition, request),
+        durable_end: partition.flushed,
         is_end_hidden: hidden_end(state, request).is_some(),
         compacted: Compacted {
             tombstones_end: partition.tombstones_end,
@@ -108,7 +109,7 @@ pub(crate) fn serve_from_memory(config: &ReadConfig, state: &mut State, request:
     if may_be_remote(state, &request) {
         return state.deferred_fetches.push(request);
     }
-    note_early_reader(state, &request);
+    state.note_early_reader(&request);
     match lookup(config, state, &request) {
         Lookup::Done(answer) => request.slot.fill(answer),
         Lookup::Wait => wait_at_end(config, state, request),
@@ -125,18 +126,10 @@ pub(crate) fn serve_cached(
     if may_be_remote(state, &request) || lacks_watermark(state, &request) {
         return Some(request);
     }
-    note_early_reader(state, &request);
+    state.note_early_reader(&request);
     let Lookup::Done(answer) = lookup(config, state, &request) else { return Some(request) };
     request.slot.fill(answer);
     None
-}
-
-fn note_early_reader(state: &mut State, request: &FetchRequest) {
-    if request.level == ReadLevel::Accepted
-        && let Some(partition) = state.partitions.get_mut(request.partition)
-    {
-        partition.has_early_readers = true;
-    }
 }
 
 pub(crate) fn serve_deferred(core: &Rc<Core>) {

@@ -20,6 +20,7 @@ pub(crate) fn resolve_latest(state: &State, request: &FetchRequest) {
         // Earlier appends may not be visible yet, and a fetch beyond the visible end is refused.
         next: visible_end(partition, request),
         log_start: partition.log_start,
+        durable_end: partition.flushed,
         // Records above a replica's high watermark may still be replaced.
         end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
         ..Found::default()

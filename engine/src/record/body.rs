@@ -110,21 +110,32 @@ impl<'a> RecordRefs<'a> {
             return Err(Malformed::Impossible { field: "record offset_delta", value: offset_delta });
         }
         let timestamp_delta_ms = fields.ivarint("record timestamp_delta")?;
-        let key = fields.optional("record key")?;
-        let value = fields.optional("record value")?;
-        let header_count = fields.uvarint("record header count")?;
-        let headers = &inside[fields.position()..];
-        for _ in 0..header_count {
-            fields.prefixed("header name")?;
-            fields.optional("header value")?;
-        }
-        if fields.remaining() > 0 {
-            return Err(Malformed::Impossible { field: "record len", value: inside.len() as u64 });
-        }
+        let (key, value, headers) = read_fields(&inside[fields.position()..])?;
         self.next_delta = offset_delta + 1;
         self.body = &self.body[bytes.len()..];
         Ok(RecordRef { offset_delta: offset_delta as u32, timestamp_delta_ms, key, value, headers, bytes })
     }
+}
+
+/// A record's key, its value and its encoded headers.
+type RecordFields<'a> = (Option<&'a [u8]>, Option<&'a [u8]>, &'a [u8]);
+
+/// Reads and checks the rest of a record, from its key on.
+#[inline(always)]
+pub(super) fn read_fields(bytes: &[u8]) -> Result<RecordFields<'_>, Malformed> {
+    let mut fields = Fields::new(bytes);
+    let key = fields.optional("record key")?;
+    let value = fields.optional("record value")?;
+    let header_count = fields.uvarint("record header count")?;
+    let headers = &bytes[fields.position()..];
+    for _ in 0..header_count {
+        fields.prefixed("header name")?;
+        fields.optional("header value")?;
+    }
+    if fields.remaining() > 0 {
+        return Err(Malformed::Impossible { field: "record len", value: bytes.len() as u64 });
+    }
+    Ok((key, value, headers))
 }
 
 impl<'a> Iterator for RecordRefs<'a> {

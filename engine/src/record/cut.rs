@@ -24,7 +24,7 @@ pub(crate) struct Flaw {
 }
 
 /// The partition and offset range that a reader may see.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Bounds {
     pub partition: PartitionId,
     /// Batches that end at or before this offset are left out.
@@ -34,7 +34,7 @@ pub(crate) struct Bounds {
 }
 
 /// What the index says a piece holds.
-#[derive(Debug)]
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Expected {
     pub base: Offset,
     pub end: Offset,

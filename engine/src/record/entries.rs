@@ -1,4 +1,5 @@
-//! Records that their caller has encoded, in an appender's buffer or a request. This form is never stored.
+//! Records that their caller has encoded, in an appender's buffer, a request or a guest's message. This
+//! form is never stored.
 //!
 //! ```text
 //! entry := head:u32          the length of the fields times 2, plus 1 if a timestamp follows
@@ -12,7 +13,7 @@
 use smallvec::SmallVec;
 use thalweg_io::spsc::{Consumer, Slice};
 
-use crate::record::body::{BATCH_OVERHEAD, RECORD_OVERHEAD};
+use crate::record::body::{BATCH_OVERHEAD, RECORD_OVERHEAD, read_fields};
 use crate::record::borrowed::{BorrowedRecord, Encode};
 use crate::record::given::Record;
 use crate::wire::{Writer, optional_len, uvarint_len};
@@ -124,17 +125,17 @@ pub(crate) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Takes the entry at the front of `bytes`, if there is one.
+    /// Takes the entry at the front of `bytes`, if there is a whole one.
     #[inline]
     fn split_off(bytes: &mut &'a [u8]) -> Option<Entry<'a>> {
         let (head, mut rest) = bytes.split_first_chunk().map(|(it, rest)| (u32::from_le_bytes(*it), rest))?;
         let mut timestamp_ms = None;
         if head & 1 == 1 {
-            let (timestamp, after) = rest.split_first_chunk().expect("a buffer holds whole entries");
+            let (timestamp, after) = rest.split_first_chunk()?;
             (timestamp_ms, rest) = (Some(i64::from_le_bytes(*timestamp)), after);
         }
         let fields;
-        (fields, *bytes) = rest.split_at((head >> 1) as usize);
+        (fields, *bytes) = rest.split_at_checked((head >> 1) as usize)?;
         Some(Entry { timestamp_ms, fields })
     }
 }
@@ -214,16 +215,41 @@ impl Entries {
         Some(Entries { bytes: Storage::Own(bytes), count: count as u32, are_all_keyed, default_ms: None })
     }
 
+    /// Appends the entry of `record` to `out`.
+    pub(crate) fn encode(record: &Record, out: &mut Vec<u8>) {
+        let (record, start) = (BorrowedRecord::from(record), out.len());
+        let size = EntrySize::of(&record);
+        out.resize(start + size.entry_len(), 0);
+        size.write(&mut out[start..], &record);
+    }
+
+    /// Checks the entries that another process has encoded. Returns them with the most bytes that they can
+    /// take in a commit group, or `None` if they are malformed.
+    pub(crate) fn check(bytes: Vec<u8>) -> Option<(Entries, u64)> {
+        let (mut rest, mut count, mut bytes_max, mut are_all_keyed) = (&bytes[..], 0, BATCH_OVERHEAD, true);
+        while !rest.is_empty() {
+            let Entry { fields, .. } = Entry::split_off(&mut rest)?;
+            are_all_keyed &= read_fields(fields).ok()?.0.is_some();
+            (count, bytes_max) = (count + 1, bytes_max + RECORD_OVERHEAD + fields.len());
+        }
+        let bytes = Storage::Own(SmallVec::from_vec(bytes));
+        Some((Entries { bytes, count, are_all_keyed, default_ms: None }, bytes_max as u64))
+    }
+
     /// Whether they are in an appender's buffer.
     pub(crate) fn is_in_buffer(&self) -> bool {
         matches!(self.bytes, Storage::Buffer(_))
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
-        let mut rest = match &self.bytes {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match &self.bytes {
             Storage::Buffer(slice) => &slice[..],
             Storage::Own(bytes) => bytes,
-        };
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
+        let mut rest = self.bytes();
         std::iter::from_fn(move || Entry::split_off(&mut rest))
     }
 }

@@ -6,7 +6,7 @@ const MANTISSA_BITS: u32 = 10;
 const CODE_MAX: u64 = (1 << 15) - 1;
 
 /// Both sizes of some batches. They are equal unless some of the batches are compressed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Size {
     /// The bytes that they take in storage.
     pub bytes: u64,

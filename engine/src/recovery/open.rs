@@ -115,6 +115,15 @@ pub enum OpenError {
         /// The name.
         name: String,
     },
+    /// This process cannot join a [shared log](crate::config::Access).
+    #[error("cannot join the shared log {path}: {reason}")]
+    #[non_exhaustive]
+    Join {
+        /// The directory.
+        path: PathBuf,
+        /// Why not.
+        reason: String,
+    },
     /// A shard's thread could not be started, or ended.
     #[error("shard {shard}: its thread ended before the shard was open")]
     Thread {

@@ -227,6 +227,7 @@ pub(crate) fn empty_state(
         arrivals: VecDeque::new(),
         arrival_bytes: 0,
         may_have_accepted: false,
+        early: Default::default(),
         appenders: Default::default(),
         open_batches: Vec::new(),
         waiting: FxHashMap::default(),

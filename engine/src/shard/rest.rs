@@ -36,9 +36,11 @@ impl Shard {
         let (reactor, mut polling) = (&self.core.reactor, self.core.polling.borrow_mut());
         let before = reactor.now();
         let is_gathering = self.committer.gathers_until().is_some_and(|until| before < until);
-        if !polling.pays(before, is_gathering || !self.committer.in_flight.is_empty())
-            || !reactor.yield_core()
-        {
+        // An early reader waits for the next record, and not for the commit.
+        let has_early_readers = !self.core.state().early.is_empty();
+        let pays = (has_early_readers && polling.pays(before, false))
+            || polling.pays(before, is_gathering || !self.committer.in_flight.is_empty());
+        if !pays || !reactor.yield_core() {
             return false;
         }
         polling.yielded(before, reactor.now());

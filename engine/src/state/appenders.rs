@@ -12,11 +12,13 @@ use thalweg_io::spsc::Consumer;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::appender::AppenderStatus;
+use crate::mailbox::chain::Guard;
 use crate::mailbox::content::Content;
 use crate::mailbox::doorbell::{Doorbell, bit_of};
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part};
 use crate::record::entries::Entries;
 use crate::state::State;
+use crate::state::early::EarlyReaders;
 
 /// An appender is idle after this long without a record. Its next one then costs it a few cache misses, which
 /// a steady stream should not pay.
@@ -83,7 +85,7 @@ impl Source {
             ack: Ack::Flushed,
             reply: AppendReply::Appender(self.status.clone()),
             budget: 0,
-            loss_epoch: 0,
+            guard: Guard::Epoch(0),
         }))
     }
 }
@@ -155,6 +157,14 @@ impl Appenders {
             || self.running().any(|source| !source.status.is_held() && source.buffer.has_more())
     }
 
+    /// As [`have_records`](Self::have_records), for the partitions that have early readers.
+    pub(crate) fn have_early_records(&self, doorbell: &Doorbell, early: &EarlyReaders) -> bool {
+        let is_wanted =
+            |source: &&Source| early.contains(source.status.partition) && !source.status.is_held();
+        (!self.is_empty() && doorbell.has_bits())
+            || self.running().filter(is_wanted).any(|it| it.buffer.has_more())
+    }
+
     /// The bytes of the batches that are queued, and not yet copied into a commit group.
     pub(crate) fn queued_bytes(&self) -> u64 {
         self.running().map(|source| source.buffer.lent()).sum()
@@ -199,6 +209,28 @@ impl State {
         appenders.are_active = bytes > 0;
         self.appenders = appenders;
         self.arrivals.len() > before
+    }
+
+    /// Queues one batch from each appender whose partition has early readers. Returns whether there was any.
+    pub(crate) fn queue_appended_early(&mut self, doorbell: &Doorbell, now: Nanos) -> bool {
+        let (mut appenders, before) = (std::mem::take(&mut self.appenders), self.arrivals.len());
+        appenders.refresh(doorbell, now);
+        for source in &mut appenders.active {
+            if self.early.contains(source.status.partition)
+                && !source.status.is_held()
+                && let Some(batch) = source.cut()
+            {
+                self.queue(batch, now);
+            }
+        }
+        self.appenders = appenders;
+        self.arrivals.len() > before
+    }
+
+    /// Whether the shard looks at appenders' buffers during a commit. It stops while a batch that it has
+    /// taken cannot join the open group, and so takes no more than a group.
+    pub(crate) fn awaits_early_records(&self) -> bool {
+        self.early.have_appenders && !self.may_have_accepted && !self.appenders.is_empty()
     }
 
     /// Queues all records of the partition's appender, and ends it after those.

@@ -7,6 +7,7 @@ pub(crate) mod cache;
 mod cell;
 pub(crate) mod core;
 pub(crate) mod derived;
+pub(crate) mod early;
 pub(crate) mod ending;
 pub(crate) mod erasure;
 pub(crate) mod failures;

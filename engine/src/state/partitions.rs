@@ -103,7 +103,7 @@ pub(crate) struct Partition {
     pub deleting: bool,
     /// The partition's last records have their offsets, but are not in the tail yet.
     pub is_in_open_group: bool,
-    /// Whether a reader that does not wait for the sync has fetched from it since the log was opened.
+    /// Whether a reader that does not wait for the sync has fetched from it lately.
     pub has_early_readers: bool,
     /// Whether an appender is its only writer.
     pub has_appender: bool,

@@ -23,6 +23,7 @@ use crate::state::appenders::Appenders;
 use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
+use crate::state::early::EarlyReaders;
 use crate::state::ending::Ending;
 use crate::state::erasure::Erasure;
 use crate::state::failures::{Failures, Job};
@@ -54,8 +55,10 @@ pub(crate) struct State {
     pub arrivals: VecDeque<Queued>,
     /// An upper bound on the bytes that `arrivals` take in a group.
     pub arrival_bytes: u64,
-    /// Whether `arrivals` may hold an append that waits only for its offset.
+    /// Whether `arrivals` may hold an append that waits only for its offset, or that an early reader waits
+    /// for.
     pub may_have_accepted: bool,
+    pub early: EarlyReaders,
     pub appenders: Appenders,
     /// Copies of the open group's batches, for the partitions that have early readers.
     pub open_batches: Vec<BatchView>,
@@ -137,7 +140,7 @@ impl State {
             self.close_appender(closed, now);
         }
         self.arrival_bytes += arrival.bytes_max();
-        self.may_have_accepted |= arrival.is_accepted_append();
+        self.may_have_accepted |= arrival.is_accepted_append() || self.early.want(&arrival);
         self.arrivals.push_back(Queued { arrival, since: now });
     }
 

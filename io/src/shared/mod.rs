@@ -1,6 +1,6 @@
 //! A ring of bytes in shared memory: one process writes it, and any number of others read it.
 //!
-//! Readers map the ring read-only, so the writer does not know of them and never waits for them. It
+//! Readers map the ring read-only, and the writer never waits for them. It
 //! overwrites what they have not read. A reader copies first, and then checks that the writer has not
 //! reached those bytes meanwhile, as with a seqlock.
 //!
@@ -8,6 +8,7 @@
 //! "Shared tail", has the layout.
 
 mod file;
+mod interest;
 mod reader;
 mod writer;
 
@@ -16,6 +17,7 @@ use std::sync::atomic::AtomicU64;
 use memmap2::MmapRaw;
 
 pub use file::remove_abandoned;
+pub use interest::Interest;
 pub use reader::{Lapped, Progress, RingReader};
 pub use writer::RingWriter;
 

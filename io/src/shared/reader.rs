@@ -56,6 +56,14 @@ impl RingReader {
         value
     }
 
+    /// Tells the writer that this reader waits for the bytes of `key`.
+    ///
+    /// # Errors
+    /// An I/O error, such as a lack of descriptors.
+    pub fn announce(&self, key: u32) -> io::Result<super::Interest> {
+        super::interest::announce(&self.file, key)
+    }
+
     /// The ring's size in bytes.
     #[must_use]
     pub fn capacity(&self) -> u64 {

@@ -19,7 +19,7 @@ pub struct RingWriter {
     committed: u64,
     /// The ring has none of the bytes before this position.
     erased: u64,
-    _files: ProcessLocal<Files>,
+    files: ProcessLocal<Files>,
 }
 
 impl RingWriter {
@@ -37,8 +37,14 @@ impl RingWriter {
         map.0.advise(Advice::DontFork)?;
         map.field(Field::Magic).store(MAGIC, Ordering::Release);
         files.publish()?;
-        let (map, _files) = (ProcessLocal::new(map), ProcessLocal::new(files));
-        Ok(RingWriter { map, written: 0, committed: 0, erased: 0, _files })
+        let (map, files) = (ProcessLocal::new(map), ProcessLocal::new(files));
+        Ok(RingWriter { map, written: 0, committed: 0, erased: 0, files })
+    }
+
+    /// The keys that readers have [announced](super::RingReader::announce), in no order.
+    #[must_use]
+    pub fn announced(&self) -> Vec<u32> {
+        super::interest::announced(&self.files.memory)
     }
 
     fn map(&self) -> &Map {

@@ -52,6 +52,7 @@ pub fn has_given_up(log: &Log) -> bool {
 /// # Errors
 /// [`OpenError`]. After a failure or a crash, call it again.
 pub fn give_up(log: &Log) -> Result<Vec<Held>, OpenError> {
+    super::check_not_guest(log)?;
     let changing = log.extension::<Changing>();
     let _one_at_a_time = lock(&changing.0);
     let attached = Attachment::of(log);

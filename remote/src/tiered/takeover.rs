@@ -60,7 +60,8 @@ pub(super) struct Changing(pub Mutex<()>);
 /// [`OpenError`]. An empty directory has to see its store, so it does not open during an outage. It fails
 /// within 5 s, and creates nothing. A store that is a directory must exist, because its mount may be missing.
 pub fn open_or_recover(config: Config, url: &str, tier: TierConfig) -> Result<Engine, OpenError> {
-    Attachment::new(&config.data_dir, url, tier)?.open_or_recover(|| Engine::open(config))
+    let attachment = Attachment::new(&config.data_dir, url, tier)?;
+    super::share_or_open(config, attachment, |it, config| it.open_or_recover(|| Engine::open(config)))
 }
 
 /// Makes the directory of an open log the owner of its store, and returns the offsets whose records are lost.
@@ -80,6 +81,7 @@ pub fn open_or_recover(config: Config, url: &str, tier: TierConfig) -> Result<En
 /// [`OpenError`]; [`RecoverError::Unrelated`] if this log has records, and has never used the store. After a
 /// failure or a crash, call it again: the result includes what the earlier call has given up.
 pub fn take_over(log: &Log) -> Result<Vec<Held>, OpenError> {
+    super::check_not_guest(log)?;
     let changing = log.extension::<Changing>();
     let _one_at_a_time = lock(&changing.0);
     let attached = Attachment::of(log);

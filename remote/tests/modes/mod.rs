@@ -7,6 +7,7 @@ mod object_log;
 mod older_copies;
 mod released;
 mod second_handles;
+mod shared;
 mod subscriptions;
 
 fn small_engine() -> thalweg::Config {

@@ -2,5 +2,6 @@
 //! disk only assumes, but timing varies, so a seed does not repeat a run exactly.
 
 mod directories;
+mod guests;
 mod kills;
 mod power_cuts;

@@ -44,7 +44,7 @@ pub(crate) struct BenchArgs {
     #[arg(required_unless_present = "all", value_parser = benchmark())]
     what: Vec<Benchmark>,
     /// Run all benchmarks except `features`, `compression`, `peers`, `side-by-side`, `threads`, `latency`,
-    /// `small` and `aging`
+    /// `small`, `processes` and `aging`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -119,6 +119,9 @@ enum BenchCommand {
     /// Internal: make a small log as specified on stdin and print its cost, for the `waiting` benchmark
     #[command(hide = true)]
     SmallLog { dir: PathBuf },
+    /// Internal: join a shared log and run the loads specified on stdin, for the `processes` benchmark
+    #[command(hide = true)]
+    Member { dir: PathBuf, index: usize },
     /// Internal: follow a log from an offset and print its values, for the `features` benchmark
     #[command(hide = true)]
     Follow {
@@ -149,6 +152,10 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         }
         Some(BenchCommand::SmallLog { dir }) => {
             peers::measure_small_log(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Some(BenchCommand::Member { dir, index }) => {
+            thalweg_bench::processes::serve_member(dir, *index).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         Some(BenchCommand::Follow { dir, from, step, c }) => {

@@ -80,7 +80,7 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
     let config = open::config(global)?;
     let limit = config.limits.batch_bytes_max;
     let data_dir = config.data_dir.clone();
-    let engine = if args.create { open::open_or_make(config) } else { open::open_existing(config) }?;
+    let engine = if args.create { open::join_or_make(config) } else { open::join_existing(config) }?;
     let engine = args.store.attach(engine)?;
     // Only the first record is refused: without input the command keeps the log open, so that it frees space.
     let mut permission = ownership::check(&engine, &data_dir, &args.name, Change::Write);

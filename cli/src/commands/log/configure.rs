@@ -74,7 +74,7 @@ impl ConfigureArgs {
 /// Changes the settings that are given, and shows the partition.
 pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = args.store.attach(open::open_existing(config.clone())?)?;
+    let engine = args.store.attach(open::join_existing(config.clone())?)?;
     if args.tiered == Some(true) {
         store::require(&engine)?;
     }

@@ -90,7 +90,7 @@ impl CreateArgs {
 /// Makes a partition, and the data directory if there is none.
 pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = args.store.attach(open::open_or_make(config.clone())?)?;
+    let engine = args.store.attach(open::join_or_make(config.clone())?)?;
     if args.tiered == Some(true) {
         store::require(&engine)?;
     }

@@ -34,7 +34,7 @@ struct Deleted<'a> {
 /// Deletes a partition.
 pub(crate) fn run(global: &Global, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = args.store.attach(open::open_existing(config.clone())?)?;
+    let engine = args.store.attach(open::join_existing(config.clone())?)?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Delete)?;
     let partition = open::partition(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;

@@ -42,7 +42,7 @@ pub(crate) fn run(global: &Global, args: &EraseArgs) -> anyhow::Result<ExitCode>
         return Err(anyhow!("nothing was erased: the directory belongs to a broker with an object store"))
             .hint("lower the broker's maintenance.purge_within_ms, and run `thalweg tier compact`");
     }
-    let engine = args.store.attach(open::open_existing(config)?)?;
+    let engine = args.store.attach(open::join_existing(config)?)?;
     include_cursors_in_erasure(&engine);
     let erased =
         engine.erase(EraseOptions { compact: args.compact, keep_tombstones: args.keep_tombstones })?;

@@ -137,7 +137,7 @@ fn store(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> anyhow::Result<(Stored, anyhow::Result<()>)> {
-    let engine = args.store.attach(open::open_or_make(config.clone())?)?;
+    let engine = args.store.attach(open::join_or_make(config.clone())?)?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
     let partition = open::partition_or_make(&engine, &args.name)?;
     args.share.apply(&engine)?;

@@ -2,6 +2,7 @@
 
 mod append;
 mod archive;
+mod backup;
 mod configure;
 mod create;
 mod decoder;
@@ -16,6 +17,7 @@ mod info;
 mod list;
 mod origin;
 mod ownership;
+mod positions;
 mod read;
 mod settings;
 mod sink;
@@ -62,6 +64,10 @@ pub(crate) enum LogCommand {
     Delete(delete::DeleteArgs),
     /// Erase trimmed, deleted and compacted records from the files and the object store now
     Erase(erase::EraseArgs),
+    /// Back the log up, also while a program has it open as shared
+    Backup(backup::BackupArgs),
+    /// List the positions of named readers, with their lag
+    Positions(positions::PositionsArgs),
 }
 
 impl LogCommand {
@@ -80,6 +86,8 @@ impl LogCommand {
             LogCommand::Trim(args) => trim::run(global, &args),
             LogCommand::Delete(args) => delete::run(global, &args),
             LogCommand::Erase(args) => erase::run(global, &args),
+            LogCommand::Backup(args) => backup::run(global, &args),
+            LogCommand::Positions(args) => positions::run(global, &args),
         }
     }
 }

@@ -4,8 +4,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use thalweg::internal::{EXIT_TIMEOUT, LogExt};
+use thalweg::internal::{EXIT_TIMEOUT, LogExt, store_url};
 use thalweg::{AppendError, Engine};
+use thalweg_remote::internal::tiered::absolute_url;
 use thalweg_remote::tier::TierConfig;
 
 use crate::terminal::errors::WithHint;
@@ -27,6 +28,15 @@ pub(super) struct StoreArgs {
 impl StoreArgs {
     /// Starts tiered storage, if the flag or the data directory names a store.
     pub(super) fn attach(&self, mut engine: Engine) -> anyhow::Result<Engine> {
+        if engine.is_guest() {
+            let recorded = engine.data_dir().map(store_url).transpose()?.flatten();
+            let given = self.store.as_deref().map(absolute_url).transpose()?;
+            anyhow::ensure!(
+                given.is_none() || given == recorded,
+                "the program that has the log open uses another store"
+            );
+            return Ok(engine);
+        }
         match &self.store {
             Some(url) => thalweg_remote::attach(&mut engine, url, TierConfig::default()),
             None => thalweg_remote::attach_recorded(&mut engine, TierConfig::default()).map(drop),
@@ -40,6 +50,7 @@ impl StoreArgs {
 pub(super) fn require(engine: &Engine) -> anyhow::Result<()> {
     match thalweg_remote::status(engine) {
         Some(_) => Ok(()),
+        None if engine.is_guest_with_store() => Ok(()),
         None => Err(anyhow!("a tiered partition needs an object store")).hint("add --store URL"),
     }
 }

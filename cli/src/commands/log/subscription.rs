@@ -46,7 +46,7 @@ impl SubscriptionArgs {
             let cursors = cursors_in_store(std::sync::Arc::new(etcd), runtime.handle().clone());
             return read(open::open_read_only(config)?, name, &cursors, subscription, trimmed, printer);
         }
-        let engine = store.attach(open::open_existing(config)?)?;
+        let engine = store.attach(open::join_existing(config)?)?;
         // A mistyped name must not create the partition of the cursors.
         open::partition(&engine, name)?;
         let cursors = Cursors::in_log(&engine)?;

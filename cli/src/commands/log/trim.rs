@@ -44,7 +44,7 @@ struct Trimmed<'a> {
 /// Moves the log start offset forward.
 pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = open::open_existing(config.clone())?;
+    let engine = open::join_existing(config.clone())?;
     let engine = if args.local { engine } else { args.store.attach(engine)? };
     ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
     let partition = open::partition(&engine, &args.name)?;

@@ -75,8 +75,9 @@ impl Partition {
     }
 
     async fn open_appender(&self, wanted_bytes: Option<usize>) -> Result<Appender, AppendError> {
-        let mailbox = &self.link.mailbox;
+        let mailbox: &Arc<_> = &self.link.mailbox;
         mailbox.refusal().map_or(Ok(()), Err)?;
+        mailbox.relay.is_none().ok_or_else(|| AppendError::OwnerOnly("appenders".into()))?;
         let refused =
             |reason: String| AppendError::AppenderRefused { partition: self.id, reason: reason.into() };
         if let Some(bytes) = wanted_bytes.filter(|bytes| !BUFFER_BYTES.contains(bytes)) {

@@ -14,9 +14,10 @@ use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::ahead::{AHEAD_FETCH_BYTES, AHEAD_FETCHES_MAX, Ahead, Promise};
+use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
 use crate::mailbox::remote::RemoteHints;
-use crate::mailbox::slot::Slot;
+use crate::mailbox::slot::{Slot, poll_for};
 use crate::record::BatchView;
 use crate::segment::Attempts;
 
@@ -24,6 +25,9 @@ use crate::segment::Attempts;
 const STREAK_MIN: u8 = 2;
 /// The most bytes of a reader's first fetch. A smaller read from disk would hardly be faster.
 const FIRST_FETCH_BYTES: u32 = 64 << 10;
+
+/// The longest that a guest's new reader blocks. It is reached only behind a commit that is as slow.
+const LATEST_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Which records the reader still wants.
 pub(super) struct Wanted {
@@ -38,7 +42,7 @@ pub(super) struct Wanted {
 pub(super) struct Fetcher {
     pub partition: PartitionId,
     pub link: ShardLink,
-    level: ReadLevel,
+    pub level: ReadLevel,
     /// Where the fetch begins whose response comes next.
     pub from: ReadFrom,
     /// The partition's end in the last response. A fetch before it never waits for an append.
@@ -50,6 +54,10 @@ pub(super) struct Fetcher {
     checked_to: Offset,
     /// Whether a piece has failed verification, so that the shard must verify the next fetch itself.
     careful: bool,
+    /// Whether the last response may have had records that were not durable.
+    is_ahead: bool,
+    /// The low bits of the number of owners that the log had lost at the last restart.
+    owners_lost: u16,
     /// Fetches in flight, in order.
     pending: VecDeque<Sent>,
     /// The number of fetches that it has sent since the reader was placed, up to 255.
@@ -71,6 +79,8 @@ struct Sent {
 impl Fetcher {
     pub(super) fn new(partition: PartitionId, link: ShardLink, level: ReadLevel) -> Fetcher {
         Fetcher {
+            is_ahead: false,
+            owners_lost: link.mailbox.owners_lost() as u16,
             partition,
             link,
             level,
@@ -89,8 +99,41 @@ impl Fetcher {
 
     /// As [`restart`](Self::restart), for a new read, which starts small.
     pub(super) fn begin(&mut self, from: ReadFrom) {
-        self.fetches = 0;
+        (self.fetches, self.is_ahead) = (0, false);
+        self.owners_lost = self.link.mailbox.owners_lost() as u16;
         self.restart(from);
+    }
+
+    /// Fails until the next [`begin`](Self::begin) if a shared log has lost its owner while the reader had
+    /// records that were not durable.
+    pub(super) fn check_owner(&self) -> Result<(), FetchError> {
+        let reason =
+            "records that the reader has returned before they were durable may be gone; seek to go on";
+        (!(self.is_ahead && self.has_lost_owner()))
+            .ok_or_else(|| AppendError::OwnerLost(reason.into()).into())
+    }
+
+    /// Whether a shared log has lost its owner since the last call, so that offsets may be given out again.
+    pub(super) fn take_lost_owner(&mut self) -> Result<bool, FetchError> {
+        let owners_lost = self.link.mailbox.owners_lost() as u16;
+        self.check_owner()?;
+        Ok(std::mem::replace(&mut self.owners_lost, owners_lost) != owners_lost)
+    }
+
+    pub(super) fn has_lost_owner(&self) -> bool {
+        self.link.mailbox.owners_lost() as u16 != self.owners_lost
+    }
+
+    pub(super) fn note_durability(&mut self, found: &Found) {
+        self.is_ahead = self.level == ReadLevel::Accepted && found.next > found.durable_end;
+    }
+
+    /// Waits until the owner of a shared log has resolved `Latest`, because other processes' appends have no
+    /// place in this one's queue.
+    pub(super) fn await_owner(&self) {
+        if let Some(sent) = self.pending.front().filter(|_| self.link.mailbox.relay.is_some()) {
+            let _ = poll_for(LATEST_WAIT_MAX, |context| sent.ticket.poll_ready(context));
+        }
     }
 
     /// Drops all that was fetched or asked for, and goes on at `from`.

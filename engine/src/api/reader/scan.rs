@@ -96,7 +96,8 @@ impl Scan {
         let mailbox = &link.mailbox;
         let appender = mailbox.check_process().ok().and_then(|()| mailbox.appenders.writing(*partition));
         let Some(appender) = appender.filter(|appender| !appender.is_stopped()) else {
-            return self.fetcher.send(ReadFrom::Latest, &self.wanted(false));
+            self.fetcher.send(ReadFrom::Latest, &self.wanted(false));
+            return self.fetcher.await_owner();
         };
         // An appender's records do not pass through the mailbox, so a request has no place among them.
         self.fetcher.from = ReadFrom::Offset(appender.durable_end());
@@ -255,6 +256,7 @@ impl Scan {
             let is_for_news = self.fetcher.is_at_known_end();
             let response = ready!(self.fetcher.poll_response(context, &self.wanted(waits)));
             let is_last = response.as_ref().is_ok_and(|found| found.next >= found.end);
+            let is_last = is_last && !self.fetcher.has_lost_owner();
             self.receive(response, waits).inspect_err(|_| self.fetcher.restart(self.fetcher.from))?;
             is_caught_up = !waits && is_for_news && is_last && !self.fetcher.has_fetched();
         }
@@ -262,6 +264,15 @@ impl Scan {
 
     fn receive(&mut self, response: Result<Found, FetchError>, waits: bool) -> Result<(), FetchError> {
         self.follow_appender();
+        if self.fetcher.take_lost_owner()?
+            && let ReadFrom::Offset(from) = self.fetcher.from
+        {
+            // A reader from `Latest` may be waiting to pass over records that are gone.
+            self.position = self.position.min(from);
+            self.fetcher.restart(ReadFrom::Offset(from));
+            return Ok(());
+        }
+        response.iter().for_each(|found| self.fetcher.note_durability(found));
         match response {
             Ok(found) if self.fetcher.from == ReadFrom::Latest => {
                 self.fetcher.restart(ReadFrom::Offset(found.next));

@@ -54,7 +54,7 @@ fn is_running(ring: &RingReader) -> bool {
 }
 
 /// Waits until the writer has started, and returns its ring. Fails if the writer stops or takes too long.
-fn await_ring(directory: &DataDirectory, shard: ShardId) -> Result<RingReader, AttachError> {
+fn await_ring(directory: &DataDirectory, shard: ShardId) -> Result<Arc<RingReader>, AttachError> {
     let ring = directory.ring(shard)?.ok_or_else(|| AttachError::NotShared(directory.root.clone()))?;
     let timeout = monotonic().plus_us(START_US);
     while ring.progress().is_none() {
@@ -83,7 +83,7 @@ impl Attachment {
             view,
             found,
             shard,
-            ring: ring.map(Arc::new),
+            ring,
             ring_tail: None,
             check_ring_at: monotonic().plus_us(RING_CHECK_US),
             is_for_one_writer,
@@ -105,6 +105,11 @@ impl Attachment {
         self.found.watermarks.flushed()
     }
 
+    /// The position up to which the ring is durable.
+    pub(super) fn committed(&self) -> u64 {
+        self.ring.as_ref().map_or(0, |ring| ring.committed())
+    }
+
     /// Whether the reader has returned records that are not durable yet, which its read level may allow.
     fn is_ahead(&self) -> bool {
         self.ring.as_ref().is_some_and(|ring| self.returned_to > ring.committed())
@@ -115,7 +120,7 @@ impl Attachment {
     pub(super) fn refresh(&mut self, end_min: Offset) -> Result<(), AttachError> {
         if !self.is_for_one_writer && !self.is_ahead() && !self.ring.as_deref().is_some_and(is_running) {
             let ring = self.view.running.directory.usable_ring(self.shard);
-            (self.ring, self.returned_to) = (ring.map(Arc::new), 0);
+            (self.ring, self.returned_to) = (ring, 0);
         }
         // Read the ring's position first, so that the refreshed view has all records before it.
         let ring = self.ring.clone().filter(|ring| ring.has_writer());

@@ -1,9 +1,12 @@
 //! A data directory that another process may write.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 use thalweg_io::progress::{ProgressFinder, Seen};
 use thalweg_io::shared::RingReader;
 use thalweg_io::{BlockingBackend, DirIdentity, Reactor, settled_change_time};
@@ -39,6 +42,8 @@ pub(super) struct DataDirectory {
     /// None if that is unknown or too recent.
     pub written_ns: Option<i64>,
     progress: Mutex<Progress>,
+    /// The maps that this process's readers share. Each takes page tables for the whole ring.
+    rings: ProcessLocal<Mutex<BTreeMap<ShardId, Weak<RingReader>>>>,
 }
 
 struct Progress {
@@ -65,7 +70,14 @@ impl DataDirectory {
         let finder = ProgressFinder::open(&root, superblock.shards.into());
         let finder = finder.map_err(|source| OpenError::Io { path: root.clone(), source })?;
         let progress = Mutex::new(Progress { finder, seen: None });
-        Ok(DataDirectory { root, superblock, shards, written_ns, progress })
+        Ok(DataDirectory {
+            root,
+            superblock,
+            shards,
+            written_ns,
+            progress,
+            rings: ProcessLocal::new(Mutex::default()),
+        })
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -83,13 +95,25 @@ impl DataDirectory {
     }
 
     /// The ring of a running writer.
-    pub(super) fn ring(&self, shard: ShardId) -> Result<Option<RingReader>, OpenError> {
-        let ring = RingReader::open(&self.root, &ring_name(shard));
-        ring.map_err(|source| OpenError::Io { path: self.root.clone(), source })
+    pub(super) fn ring(&self, shard: ShardId) -> Result<Option<Arc<RingReader>>, OpenError> {
+        let open = || {
+            let ring = RingReader::open(&self.root, &ring_name(shard));
+            ring.map(|ring| ring.map(Arc::new))
+                .map_err(|source| OpenError::Io { path: self.root.clone(), source })
+        };
+        if self.rings.is_inherited() {
+            return open();
+        }
+        let mut rings = lock(&self.rings);
+        let known = rings.entry(shard).or_default();
+        if let Some(ring) = known.upgrade().filter(|ring| !ring.is_closed() && ring.has_writer()) {
+            return Ok(Some(ring));
+        }
+        open().inspect(|ring| *known = ring.as_ref().map_or_else(Weak::new, Arc::downgrade))
     }
 
     /// The ring, if this process can follow it now. A reader that cannot open it falls back to the files.
-    pub(super) fn usable_ring(&self, shard: ShardId) -> Option<RingReader> {
+    pub(super) fn usable_ring(&self, shard: ShardId) -> Option<Arc<RingReader>> {
         self.ring(shard).ok().flatten().filter(|ring| ring.progress().is_some())
     }
 }

@@ -15,6 +15,7 @@ pub(super) mod changes;
 pub(crate) mod checkpoint;
 mod directory;
 mod error;
+mod listing;
 mod named;
 mod pace;
 mod position;
@@ -30,15 +31,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use error::{AttachError, PositionError};
+pub use listing::NamedPosition;
 pub use named::{Named, NamedReader};
 pub use reader::{Shared, SharedReader};
 use thalweg_io::shared::{RingWriter, remove_abandoned};
 pub use view::{LogView, ViewExt};
 
+use crate::api::guests::guest::reply;
+use crate::api::guests::protocol::{Call, Reply};
 use crate::api::log::Log;
 use crate::config::Config;
 use crate::ids::ShardId;
 use crate::mailbox::Request;
+use crate::mailbox::append::AppendError;
 use crate::mailbox::query::QueryRequest;
 
 /// The file in the data directory that names a shard's ring.
@@ -79,6 +84,12 @@ impl Log {
     /// An I/O error, such as a full `/dev/shm`; `Unsupported` if the log is read-only or has no directory.
     pub fn share_tail(&self, bytes: u64) -> io::Result<()> {
         self.check_process().map_err(io::Error::other)?;
+        if let Some(guest) = self.guest() {
+            guest.tail_bytes.get_or_init(|| bytes);
+            let take = reply!(Reply::TailShared(shared) => Ok::<_, AppendError>(shared));
+            let shared = guest.ask(self, Call::ShareTail(bytes), take).wait();
+            return shared.map_err(io::Error::other)?.map_err(io::Error::other);
+        }
         let unsupported = "only a log that writes a data directory can share its tail";
         let Sharing { root, bytes_min, is_on } =
             self.sharing().ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, unsupported))?;

@@ -244,6 +244,10 @@ impl Named {
 impl Source for Named {
     type Error = PositionError;
 
+    fn durable_end(&mut self, scan: &Scan) -> Result<Offset, PositionError> {
+        Ok(scan.position())
+    }
+
     fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, PositionError> {
         self.sync_if_due()?;
         let next = self.shared.try_batch(scan);

@@ -101,6 +101,21 @@ fn newest(bytes: &[u8]) -> Result<Option<(usize, Slot)>, Malformed> {
     }
 }
 
+/// The position in a file that another reader may hold.
+pub(super) fn read_stored(bytes: &[u8]) -> Result<Option<Position>, Malformed> {
+    Ok(newest(bytes)?.map(|(_, slot)| slot.position))
+}
+
+/// The inverse of [`file_name`]. None for any other file.
+pub(super) fn reader_name(file: &str) -> Option<String> {
+    let mut parts = file.strip_suffix(".position")?.split('%');
+    let start = parts.next()?.to_owned();
+    parts.try_fold(start, |name, part| {
+        let (code, rest) = part.split_at_checked(2)?;
+        Some(format!("{name}{}{rest}", char::from(u8::from_str_radix(code, 16).ok()?)))
+    })
+}
+
 fn file_name(name: &str) -> Result<String, PositionError> {
     let mut escaped = String::new();
     for character in name.chars() {

@@ -1,5 +1,7 @@
 //! The source of a reader in another process: the view of the files, and at their end the writer's ring.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::path::Path;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -54,6 +56,8 @@ pub struct Shared {
     /// The highest offset up to which the partition has been seen to be durable.
     durable_end: Offset,
     level: ReadLevel,
+    /// The batches that were returned before they were durable: where each ends in the ring, and its offsets.
+    unconfirmed: VecDeque<(u64, Range<Offset>)>,
     /// Whether the view lacks records that the reader cannot get from the ring.
     needs_refresh: bool,
     tail: Option<RingTail>,
@@ -91,6 +95,7 @@ impl Reader<Shared> {
             info,
             durable_end,
             level,
+            unconfirmed: VecDeque::new(),
             needs_refresh: false,
             tail: None,
             left_ring_at: None,
@@ -108,7 +113,9 @@ impl Reader<Shared> {
 
     /// Sets which records are visible. By default, and without a ring, only durable ones are. If a writer
     /// stops before a returned record is durable, the reader fails permanently, and must be opened again.
-    /// The writer wakes readers only after a commit, so use [`spin_next`](Reader::spin_next) to be earlier.
+    /// At `Accepted`, it also gets the records that are appended during a commit, from about 10 ms after it
+    /// has reached the ring. The writer wakes readers only after a commit, so use
+    /// [`spin_next`](Reader::spin_next) to be earlier.
     #[must_use]
     pub fn with_level(mut self, level: ReadLevel) -> SharedReader {
         self.source.level = level;
@@ -219,6 +226,17 @@ impl Shared {
         Some((self.attachment.found.history.point_at(self.tail.as_ref()?.group()), position))
     }
 
+    /// Forgets the batches that have become durable. The view has those of an earlier ring.
+    fn confirm(&mut self) {
+        let (committed, view_end) = (self.attachment.committed(), self.attachment.end());
+        // While the reader is ahead of a writer that has stopped, the view may have a later writer's records.
+        let is_ahead = self.attachment.returned_to > committed;
+        let is_durable = |(position, offsets): &mut (u64, Range<Offset>)| {
+            *position <= committed || !is_ahead && offsets.end <= view_end
+        };
+        while self.unconfirmed.pop_front_if(is_durable).is_some() {}
+    }
+
     fn leave_ring(&mut self, position: Offset) {
         self.left_ring_at = self.ring_point(position).or(self.left_ring_at);
         self.tail = None;
@@ -255,7 +273,12 @@ impl Shared {
                 match tail.poll(self.info.id, scan.position(), self.level) {
                     Ok(Some(batch)) => {
                         match self.level {
-                            ReadLevel::Accepted => self.attachment.returned_to = tail.position(),
+                            ReadLevel::Accepted => {
+                                self.attachment.returned_to = tail.position();
+                                self.unconfirmed
+                                    .push_back((tail.position(), batch.base_offset()..batch.end_offset()));
+                                self.confirm();
+                            }
                             ReadLevel::Flushed => self.durable_end = self.durable_end.max(batch.end_offset()),
                         }
                         let Some(batch) = scan.pass(batch) else { continue };
@@ -323,6 +346,11 @@ impl Source for Shared {
                 return Poll::Pending;
             }
         }
+    }
+
+    fn durable_end(&mut self, scan: &Scan) -> Result<Offset, AttachError> {
+        self.confirm();
+        Ok(self.unconfirmed.front().map_or(scan.position(), |(_, offsets)| offsets.start))
     }
 
     fn can_spin(&self, _: &Scan) -> bool {

@@ -1,9 +1,10 @@
 //! Picks one partition's batches out of a shard's ring.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use thalweg_io::shared::RingReader;
+use thalweg_io::shared::{Interest, RingReader};
 use thalweg_io::{Nanos, monotonic};
 
 use crate::ids::{GroupNumber, Offset, PartitionId};
@@ -29,12 +30,22 @@ pub(super) struct RingTail {
     buffer: Vec<u8>,
     /// The ring's committed position before the last poll.
     committed: u64,
+    /// Set by the first poll at `Accepted`. Without a descriptor to spare, the reader only waits longer.
+    interest: OnceCell<Option<Interest>>,
 }
 
 impl RingTail {
     pub(super) fn new(ring: Arc<RingReader>, position: u64) -> RingTail {
         let held = VecDeque::new();
-        RingTail { ring, check_writer_at: Nanos(0), position, held, buffer: Vec::new(), committed: 0 }
+        RingTail {
+            ring,
+            check_writer_at: Nanos(0),
+            position,
+            held,
+            buffer: Vec::new(),
+            committed: 0,
+            interest: OnceCell::new(),
+        }
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -59,6 +70,9 @@ impl RingTail {
         level: ReadLevel,
     ) -> Result<Option<BatchView>, NeedsFiles> {
         self.committed = self.ring.committed();
+        if level == ReadLevel::Accepted {
+            self.interest.get_or_init(|| self.ring.announce(partition.0).ok());
+        }
         match self.next_batch(partition, next, level)? {
             // The writer is gone. Check once more for the batches that it committed last.
             None if !self.has_writer() => {

@@ -8,7 +8,7 @@ use thalweg_io::{Nanos, Reactor};
 use super::changes::ChangeFeed;
 use super::pace::{Due, POLL_US_MAX, Pace};
 use crate::api::archive::read_only_shard;
-use crate::api::engine::make_log;
+use crate::api::links::make_log;
 use crate::api::log::Log;
 use crate::api::partition::{Partition, ShardLink};
 use crate::ids::{Offset, PartitionId, WalSequence};

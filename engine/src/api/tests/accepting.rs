@@ -96,3 +96,42 @@ fn a_halt_fails_those_that_wait_in_the_open_group() {
     block_on(&mut it.shard, it.first).unwrap();
     assert_eq!(it.shard.mailbox().queued_bytes(), 0);
 }
+
+#[test]
+fn an_early_reader_gets_plain_appends_and_an_appenders_records_during_a_write() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut shard, log) = open(&disk);
+    let [plain, fed, unread] = ["plain", "fed", "unread"]
+        .map(|name| block_on(&mut shard, log.start_create(name, Default::default())).unwrap());
+    let [mut feed, mut other] =
+        [&fed, &unread].map(|it| block_on(&mut shard, it.start_appender(None)).unwrap());
+    let mut readers = [&plain, &fed].map(|it| it.read_with(ReadFrom::Earliest, ReadLevel::Accepted));
+    disk.plan(FaultRule::new(OpKind::Write, Effect::Delay(1_000_000_000)).on(".log"));
+    let first = plain.append("first");
+    feed.append("first").unwrap();
+    for end in (1..5).map(Offset) {
+        for reader in &mut readers {
+            assert_eq!(block_on(&mut shard, reader.next_batch()).unwrap().unwrap().end_offset(), end);
+        }
+        drop(plain.append("plain"));
+        feed.append("fed").unwrap();
+        other.append("unread").unwrap();
+    }
+    assert!(!first.is_ready());
+    assert_eq!(
+        block_on(&mut shard, unread.describe()).unwrap().log_end,
+        Offset(0),
+        "its buffer is left alone"
+    );
+    disk.clear_faults();
+    assert_eq!(block_on(&mut shard, fed.flush()).unwrap(), Offset(5));
+
+    drop(readers);
+    for _ in 0..12 {
+        disk.advance_us(20_000);
+        block_on(&mut shard, plain.append("later")).unwrap();
+    }
+    let state = shard.core.state();
+    assert!(state.early.is_empty() && !state.early.have_appenders);
+    assert!(!state.partitions.get(plain.id()).unwrap().has_early_readers);
+}

@@ -49,7 +49,7 @@ impl Threadless {
             shards.push(shard);
             opened.push(of_shard);
         }
-        let log = crate::api::engine::make_log(&config, &opened, next_atomic(&atomics)).unwrap();
+        let log = crate::api::links::make_log(&config, &opened, next_atomic(&atomics)).unwrap();
         Threadless { shards, log }
     }
 
@@ -127,4 +127,25 @@ fn what_is_acknowledged_beside_atomic_appends_survives_a_crash() {
             }
         }
     }
+}
+
+#[test]
+fn a_lost_atomic_append_refuses_only_what_follows_it_on_each_shard() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let mut it = Threadless::open(&disk);
+    let [a, b] = [0, 1].map(|shard| {
+        let creating = it.log.start_create(&shard.to_string(), PartitionConfig::default().with_shard(shard));
+        it.block_on(&disk, creating).unwrap()
+    });
+    let both = |expected| [(a.clone(), expected, Batch::from("a")), (b.clone(), None, Batch::from("b"))];
+    let earlier = b.append("earlier");
+    drop(it.log.append_atomic_if(both(Some(crate::Offset(7)))));
+    let (later, later_atomic) = (b.append("later"), it.log.append_atomic_if(both(None)));
+    // The first shard refuses its part before the second has seen any of this.
+    (0..10).for_each(|_| _ = it.shards[0].turn());
+    it.block_on(&disk, earlier).unwrap();
+    assert!(matches!(it.block_on(&disk, later), Err(crate::AppendError::EarlierAppendLost { .. })));
+    assert!(matches!(it.block_on(&disk, later_atomic), Err(crate::AppendError::EarlierAppendLost { .. })));
+    assert_eq!(it.log.ended(), None);
+    assert!(it.block_on(&disk, b.flush()).is_err());
 }

@@ -24,7 +24,7 @@ pub(super) fn open(disk: &SimDisk) -> (Shard, Log) {
     let recovering = reactor.block_on(Recovering::read(&reactor, place, config.clone())).unwrap();
     let opening = finish_open(&reactor, recovering, None, crate::scheduler::Device::new(), &config);
     let (shard, opened) = reactor.block_on(opening).unwrap();
-    (shard, crate::api::engine::make_log(&config, &[opened], 1).unwrap())
+    (shard, crate::api::links::make_log(&config, &[opened], 1).unwrap())
 }
 
 /// Turns the shard until `future` resolves.

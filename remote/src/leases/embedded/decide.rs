@@ -16,6 +16,8 @@ pub(super) enum Operation {
     Grant(Duration),
     KeepAlive(LeaseId),
     Revoke(LeaseId),
+    /// Changes nothing. The table then has what other processes had written before.
+    CatchUp,
 }
 
 /// Bytes of keys that go with leases in one turn, about: it is one batch of the log.
@@ -70,6 +72,7 @@ impl<'a> Staged<'a> {
                 let put = Put::new(leases::key(lease), ttl.as_millis().to_string());
                 Ok(self.put(put.with_lease(lease)))
             }
+            Operation::CatchUp => Ok(self.revision),
             Operation::KeepAlive(lease) => self.check_lease(*lease).map(|()| self.revision),
             Operation::Revoke(lease) => {
                 self.end(*lease);

@@ -2,6 +2,7 @@
 //! "Shared metadata".
 
 use bytes::Bytes;
+use thalweg::internal::LogExt;
 use thalweg::{
     AppendError, Appended, ControlError, FetchError, Header, Log, Offset, Partition, PartitionConfig,
     ReadFrom, Record,
@@ -55,6 +56,15 @@ pub fn read(log: &Log) -> Result<Listing, OpenError> {
 /// The partition, to be written by one thread.
 pub(super) struct Journal {
     partition: Partition,
+    /// Whether other processes write to it too.
+    pub(super) is_shared: bool,
+}
+
+/// What other processes have written.
+pub(super) enum News {
+    Changes(Vec<Change>),
+    /// Compaction may have dropped a deletion, so this replaces the table.
+    Table(Table),
 }
 
 impl Journal {
@@ -62,12 +72,27 @@ impl Journal {
     pub(super) fn open(log: &Log) -> Result<(Journal, Table), OpenError> {
         // It must open and take writes without the store, which gets the cursors through its manifest.
         let config = PartitionConfig::default().with_compact(true).with_tiered(false);
-        let partition = match log.partition(PARTITION) {
-            Ok(partition) => partition,
-            Err(_) => log.create(PARTITION, config)?,
-        };
+        let partition = log.partition(PARTITION).or_else(|_| log.open_or_create(PARTITION, config))?;
         let table = load(&partition)?;
-        Ok((Journal { partition }, table))
+        Ok((Journal { partition, is_shared: log.is_shared() }, table))
+    }
+
+    /// Reads the changes after `revision`. It blocks.
+    pub(super) fn read_after(&self, revision: Revision) -> Result<News, OpenError> {
+        let mut changes = Vec::new();
+        let describe = || self.partition.describe().wait().ok_or(OpenError::Gone);
+        if self.partition.info().wait().map_err(|error| error.source)?.flushed == Offset(revision.0) {
+            return Ok(News::Changes(changes));
+        }
+        for record in
+            self.partition.read(ReadFrom::Offset(Offset(revision.0))).to_end().skip_trimmed().records()
+        {
+            let (offset, record) = record?;
+            changes.push(change(offset, record)?);
+        }
+        let info = describe()?;
+        let is_whole = info.tombstones_end.max(info.log_start) <= Offset(revision.0);
+        Ok(if is_whole { News::Changes(changes) } else { News::Table(load(&self.partition)?) })
     }
 
     /// Appends changes, all of them or none. Their revisions say where they have to come.
@@ -85,13 +110,17 @@ fn offset(revision: Revision) -> Offset {
 
 fn load(partition: &Partition) -> Result<Table, OpenError> {
     let mut table = Table::default();
-    for record in partition.read(ReadFrom::Earliest).to_end().records() {
-        let (offset, record) = record?;
-        table.apply([change(offset, record)?]);
+    let mut reader = partition.read(ReadFrom::Earliest).to_end();
+    for batch in &mut reader {
+        for record in batch?.records() {
+            let unreadable =
+                |_| OpenError::Malformed { offset: Offset(table.revision().0), reason: "it is cut off" };
+            let record = record.map_err(unreadable)?;
+            table.apply([change(record.offset, record.to_owned())?]);
+        }
     }
     // What came last may have been compacted away.
-    let end = partition.describe().wait().ok_or(OpenError::Gone)?.log_end;
-    table.begin_at(Revision(end.0));
+    table.begin_at(Revision(reader.position().0));
     Ok(table)
 }
 

@@ -78,6 +78,13 @@ impl Embedded {
         Ok(Embedded::new(queue, shown))
     }
 
+    async fn look<T>(&self, at: impl FnOnce(&super::table::Table) -> T) -> Result<T, MetadataError> {
+        if self.shown.is_shared {
+            self.ask(Operation::CatchUp).await?;
+        }
+        self.shown.look(at)
+    }
+
     async fn ask(&self, ask: Operation) -> Result<Revision, MetadataError> {
         self.shown.check_process()?;
         let (reply, answer) = oneshot::channel();
@@ -89,11 +96,11 @@ impl Embedded {
 
 impl Metadata for Embedded {
     fn get<'a>(&'a self, key: &'a str) -> MetadataFuture<'a, Option<Entry>> {
-        Box::pin(async { self.shown.look(|table| table.get(key).cloned()) })
+        Box::pin(self.look(|table| table.get(key).cloned()))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> MetadataFuture<'a, Listing> {
-        Box::pin(async { self.shown.look(|table| table.list(prefix)) })
+        Box::pin(self.look(|table| table.list(prefix)))
     }
 
     fn put_if<'a>(&'a self, put: Put, conditions: &'a [Condition]) -> MetadataFuture<'a, Revision> {

@@ -3,14 +3,14 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use thalweg::AppendError;
+use thalweg::{AppendError, FetchError};
 use thalweg_io::fork::Origin;
 use thalweg_io::mutex::lock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::decide::{Operation, Staged};
-use super::journal::Journal;
+use super::journal::{Journal, News, OpenError};
 use super::leases::Leases;
 use super::table::Table;
 use crate::leases::{LeaseId, MetadataError, Revision};
@@ -39,6 +39,8 @@ pub(super) struct Published {
     pub(super) changed: watch::Receiver<()>,
     ended: OnceLock<String>,
     origin: Origin,
+    /// Whether other processes write too, so that a read must catch up first.
+    pub(super) is_shared: bool,
 }
 
 impl Published {
@@ -97,6 +99,7 @@ impl Turns {
             changed: receiver,
             ended: OnceLock::new(),
             origin: Origin::current(),
+            is_shared: journal.is_shared,
         };
         let shown = Arc::new(shown);
         (Turns { journal, shown: shown.clone(), changed, leases, ending, inbox }, shown)
@@ -139,8 +142,50 @@ impl Turns {
         Some(requests)
     }
 
-    /// Decides, makes durable, shows and answers.
+    /// Applies what the other processes of a shared log have written.
+    fn catch_up(&mut self) -> Result<(), AppendError> {
+        let revision = lock(&self.shown.table).revision();
+        match self.journal.read_after(revision) {
+            Ok(News::Changes(changes)) if changes.is_empty() => return Ok(()),
+            Ok(News::Changes(changes)) => lock(&self.shown.table).apply(changes),
+            Ok(News::Table(table)) => *lock(&self.shown.table) = table,
+            Err(OpenError::Read(FetchError::Ended(error))) => return Err(error),
+            Err(error) => return Err(AppendError::OwnerLost(error.to_string().into())),
+        }
+        self.changed.send_replace(());
+        Ok(())
+    }
+
+    /// Decides, makes durable, shows and answers. If another process was faster, it decides again.
     async fn turn(&mut self, requests: Vec<Request>) -> Result<(), AppendError> {
+        let answers = loop {
+            match self.commit(&requests).await {
+                Err(AppendError::UnexpectedOffset { .. }) if self.journal.is_shared => {}
+                answers => break answers,
+            }
+        };
+        if let Err(error) = &answers {
+            let reason = error.to_string();
+            if is_the_end(error) {
+                // Set this before the replies and before the channels close: the table may be stale from now
+                // on.
+                let _ = self.shown.ended.set(reason.clone());
+            }
+            requests.into_iter().for_each(|request| drop(request.reply.send(Err(unavailable(&reason)))));
+            return answers.map(drop);
+        }
+        // A caller may have stopped waiting.
+        requests.into_iter().zip(answers?).for_each(|(request, answer)| drop(request.reply.send(answer)));
+        Ok(())
+    }
+
+    async fn commit(
+        &mut self,
+        requests: &[Request],
+    ) -> Result<Vec<Result<Revision, MetadataError>>, AppendError> {
+        if self.journal.is_shared {
+            self.catch_up()?;
+        }
         let now = Instant::now();
         let (answers, (changes, unfinished)) = {
             // Only this thread changes the table, so these decisions still hold after the flush.
@@ -155,34 +200,21 @@ impl Turns {
             self.ending.iter().copied().chain(self.leases.over(now)).for_each(|lease| staged.end(lease));
             (answers, staged.into_changes())
         };
-        let flushed = self.journal.append(&changes).await;
-        if let Err(error) = &flushed {
-            let reason = error.to_string();
-            if is_the_end(error) {
-                // Set this before the replies and before the channels close: the table may be stale from now
-                // on.
-                let _ = self.shown.ended.set(reason.clone());
-            }
-            requests.into_iter().for_each(|request| drop(request.reply.send(Err(unavailable(&reason)))));
-        } else {
-            self.leases.follow(&changes, Instant::now());
-            self.ending = unfinished;
-            if !changes.is_empty() {
-                lock(&self.shown.table).apply(changes);
-                self.changed.send_replace(());
-            }
-            // A caller may have stopped waiting.
-            let answered = requests.into_iter().zip(answers);
-            answered.for_each(|(request, answer)| drop(request.reply.send(answer)));
+        self.journal.append(&changes).await?;
+        self.leases.follow(&changes, Instant::now());
+        self.ending = unfinished;
+        if !changes.is_empty() {
+            lock(&self.shown.table).apply(changes);
+            self.changed.send_replace(());
         }
-        flushed.map(drop)
+        Ok(answers)
     }
 }
 
 /// Whether the log accepts no more appends, or may have records that the table lacks. After any other error
-/// nothing was written, and the next append may succeed.
+/// nothing was written, or the next turn reads it, and the next append may succeed.
 fn is_the_end(error: &AppendError) -> bool {
-    !error.is_retryable() && !matches!(error, AppendError::BatchTooLarge { .. })
+    !error.is_retryable() && !matches!(error, AppendError::BatchTooLarge { .. } | AppendError::OwnerLost(_))
 }
 
 /// Bytes that a request adds to a turn.

@@ -78,6 +78,9 @@ pub fn status(log: &Log) -> Option<TierStatus> {
 
 /// Turns every error that shows that the directory does not own its store into `NotOwner`.
 fn explain(log: &Log, error: TierError) -> TierError {
+    if log.is_guest() {
+        return TierError::NotOwner(AppendError::OwnerOnly("the uploads".into()).to_string().into());
+    }
     let is_denied = error.denies_ownership() || matches!(error, TierError::Stopped) && log.ended().is_none();
     is_denied.then(|| log.tiered_refusal()).flatten().map_or(error, TierError::NotOwner)
 }

@@ -150,6 +150,12 @@ fn newest(areas: &[Vec<u8>; 2]) -> (usize, Result<(u64, Positions), Malformed>) 
     }
 }
 
+/// The log's identity and the positions in a file that another reader may hold.
+pub(in crate::api::shared) fn read_stored(bytes: &[u8]) -> Result<(u128, Vec<Checkpoint>), Malformed> {
+    let (_, positions) = newest(&[0, 1].map(|area| area_of(bytes, area))).1?;
+    Ok((positions.directory, positions.entries.into_values().collect()))
+}
+
 /// The locked file of one name.
 pub(super) struct Journal {
     pub path: PathBuf,

@@ -6,4 +6,5 @@ mod journal;
 mod reader;
 
 pub use error::PrefixError;
+pub(super) use journal::read_stored;
 pub use reader::{Event, PrefixReader};
