@@ -128,6 +128,19 @@ pub mod appender {
 }
 
 /// One reader for all partitions whose names begin with a prefix.
+///
+/// The reader has these limits:
+///
+/// - It reads the files, and not a writer's shared tail. It fails on replicas.
+/// - It may not notice a partition that is created and deleted between two of its reads.
+/// - It reads a new partition from offset 0, so `begin_at` looks like a trim, and needs a `seek`.
+/// - After a restore or a rollback, it reports the partitions that the copy lacks as deleted.
+/// - A power cut can lose the entry of a partition that was first read since the last sync. The reader then
+///   does not report that partition's deletion.
+/// - A wake-up and a store take time in proportion to the partitions that changed. Opening, the view's update
+///   after each sealed WAL file, and the position's occasional snapshot take time in proportion to all
+///   partitions.
+/// - The position's file grows only when partitions are added, and never shrinks.
 pub mod prefix {
     pub use crate::api::shared::prefix::{Event, PrefixError, PrefixReader};
 }

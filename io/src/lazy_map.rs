@@ -2,6 +2,8 @@
 //!
 //! `mlockall` makes every accessible page resident, whether it is called before or after the map is made. It
 //! leaves the inaccessible rest alone.
+//!
+//! The kernel still counts the whole map against `ulimit -l`, including its inaccessible part.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::io;

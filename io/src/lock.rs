@@ -29,7 +29,8 @@ pub const LOCK_FILE: &str = "LOCK";
 const RETRY_DELAY_MIN: Duration = Duration::from_micros(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(50);
 
-/// While other processes take turns with the lock, a wait lasts at most this many timeouts.
+/// While other processes take turns with the lock, a wait lasts at most this many timeouts. The waiting
+/// processes form no queue.
 const TIMEOUTS_MAX: u32 = 12;
 
 /// The most bytes of the lock file that are read to identify the holder.

@@ -39,7 +39,9 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// ```
 ///
 /// `url` is the path of a directory, or a URL that [`store::open`] takes. Credentials come from the
-/// environment, and a URL that has some is refused. Each log needs a store, or a prefix, of its own.
+/// environment, and a URL that has some is refused. Each log needs a store, or a prefix, of its own. An
+/// engine has at most one tier and one object WAL at a time. A partition cannot turn `tiered` off while some
+/// of its records are only in the store.
 ///
 /// Reads, `trim`, deletion, retention, compaction and `info` cover the disk and the store. [`status`] shows
 /// the backlog and the last error, and [`upload`] does not wait until an upload is due.

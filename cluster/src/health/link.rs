@@ -4,6 +4,10 @@
 //! from time to time that the peer's Raft listener accepts a new one. That also shows packet loss early,
 //! because TCP repeats a lost handshake only after a second. A healthy link loses one now and then, so a late
 //! test only has more tests follow.
+//!
+//! A narrow link shows only under load, and can seem to recover, so the takeover can need 12 s. A link that
+//! loses only 2% of its packets is sometimes reported. In a cluster of two, the receiver is blamed, because
+//! no third node shows which end is at fault.
 
 use crate::peer::delivery::{Fault, RESPONSES_MIN, TIMEOUT_TICKS_MIN};
 use crate::peer::link::Link;

@@ -2,6 +2,8 @@
 //!
 //! Only the Raft leader acts on it, but every node keeps track, so that a new leader can act at once. Time is
 //! counted in ticks.
+//!
+//! In a cluster of two, a stalled disk prevents a demotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -4,6 +4,8 @@
 //! process that responds at its address in the member list, and every node refuses any other with the same
 //! directory. A refused copy stays stopped: its supervisor would otherwise retry until the original restarts,
 //! and the copy would then pass for a node that has moved.
+//!
+//! A cluster of one node has no peer to refuse a copy, so only its object store detects one.
 
 use std::io;
 use std::path::Path;

@@ -7,6 +7,11 @@
 //! 2. A rank only rises, and a node reads its own after its rival's. So two rivals never both stop.
 //! 3. A node believes only the responses from its members' addresses and its seeds. A restored copy on
 //!    another machine therefore stops no cluster.
+//!
+//! So the quorum that ran first or that other nodes have joined wins, and otherwise usually that of the
+//! lowest node id. Both keep serving if one has already removed the other's node, or cannot reach it at a
+//! member's or seed's address. An abandoned rebuild with a lower node id stops a lone voter if it is started
+//! again.
 
 use std::cmp::Reverse;
 use std::io;

@@ -3,6 +3,8 @@
 //!
 //! Every intact member of the ISR has all committed records, so the better of two members has them even if
 //! one was restored. A replica outside the ISR is preferred only if its log extends the candidate's.
+//!
+//! With default settings, it waits up to 30 s for the others, and then leads anyway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //! the ISR therefore catches up to such an *urgent* batch at a higher priority. The leader repeats the
 //! refused batches after each handshake, so the follower finds the urgent one in one round, and stores them
 //! all in the next.
+//!
+//! It stores at most one window more for each partition, 8 MiB by default. If that is not enough, the topic's
+//! consumers wait for space, but its retention does not. In one of the partitions that store groups and
+//! transactions, the transactions then cannot end until the operator frees space.
 
 use std::collections::BTreeSet;
 

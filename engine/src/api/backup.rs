@@ -134,6 +134,9 @@ impl Log {
     /// is replaced once the new one is complete. Segments are hard-linked on the log's own file system, and
     /// elsewhere copied unless the previous backup has them. A log's backups run one after another.
     ///
+    /// On NFS, a crash during the replacement leaves the previous backup in `NAME.thalweg-previous`. The next
+    /// backup moves it back.
+    ///
     /// All new data is read back and verified, and so is a part of the previous backup's data. Corruption is
     /// never published: the backup takes the intact copy of a segment, or fails.
     /// [`restore`](crate::restore) makes a data directory from it.

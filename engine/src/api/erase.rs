@@ -41,10 +41,15 @@ impl Log {
     /// Appends and reads continue meanwhile, and all other records keep their offsets and timestamps. The
     /// call replaces the WAL files and manifests, and rewrites each segment and object that holds a removed
     /// record. It deletes objects without the store's grace period. A compaction rewrites each compacted
-    /// partition that has changed since the last such call of this process. So remove all records first,
-    /// and then erase once.
+    /// partition that has changed since the last such call of this process, twice if it has tombstones. So
+    /// remove all records first, and then erase once. Even without `compact`, the store's copy of a partition
+    /// is compacted if its copy on disk was.
     ///
-    /// It never changes a backup. [`Erased::remains`] names the kinds of copy that it could not reach.
+    /// It never changes a backup. [`Erased::remains`] names the kinds of copy that it could not reach. It
+    /// does not cover a broker's object store, the object WAL, cursors in etcd, or the messages that your
+    /// program has logged. A replica's batches are not cut, so trim a replica to the end of a batch. A topic
+    /// keeps its last record. A segment of 0.1.4 or earlier can keep the name of a deleted partition that had
+    /// no record in it.
     ///
     /// ```
     /// # use thalweg::*;
@@ -57,8 +62,9 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`EraseError`] on a full disk, during an outage of the store, and if the log closes. A disk that hangs
-    /// fails the call after `commit.io_timeout_ms`, and so does a running backup that needs a file that long.
+    /// [`EraseError`] on a full disk, if the store is down or refuses a deletion, and if the log closes. A
+    /// disk that hangs fails the call after `commit.io_timeout_ms`, and so does a running backup that needs a
+    /// file that long.
     pub fn erase(&self, options: EraseOptions) -> Result<Erased, EraseError> {
         if self.links().iter().any(|link| link.mailbox.is_driven_here()) {
             return Err(AppendError::WouldWaitForItself.into());

@@ -1,4 +1,13 @@
 //! The I/O timeout of appends: the shard first warns, and then stops and fails its callers.
+//!
+//! The shard's thread enforces the timeout, so appends have none while that thread itself waits for the disk:
+//!
+//! - Without io_uring, if the process cannot start another thread. The shard then makes its calls itself, and
+//!   warns once.
+//! - On a network or FUSE file system that no longer answers `stat` or `statfs`. Local file systems answer
+//!   those from memory.
+//! - While a full disk is freed by punching holes, and with io_uring before Linux 6.9 while a file is
+//!   truncated.
 
 use thalweg_io::Nanos;
 

@@ -4,6 +4,8 @@
 //! and data meanwhile expires by the trusted time. A process may never run for that long, so a doubt is
 //! stored, and a later start confirms or refutes it. A program that runs briefly and rarely therefore expires
 //! records by the time of its previous start.
+//!
+//! After a restore or a recovery, the downtime counts from the time of the data.
 
 use thalweg_io::Clock;
 

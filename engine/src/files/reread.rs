@@ -1,5 +1,8 @@
 //! Repeats a read until three results agree. Recovery drops data or refuses to open because of what it reads,
 //! and a single read may be misdirected or have a flipped bit.
+//!
+//! A device that keeps returning the same wrong data defeats this. Only a later commit or the manifest can
+//! then expose the error.
 
 use std::io;
 

@@ -1,4 +1,8 @@
 //! Finds the partitions that are due for compaction, and the segments to rewrite for them.
+//!
+//! While the disk is busy, a small partition waits until the other partitions' records in its segments have
+//! expired. It waits no longer than `max.compaction.lag.ms`, `segment.ms` or half of
+//! `maintenance.purge_within_ms` allow.
 
 use std::collections::BTreeSet;
 

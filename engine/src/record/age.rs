@@ -20,6 +20,15 @@
 //! While such an arrival lies ahead, the record counts from its segment or object, from later records, or
 //! from when the running broker first found it. Offsets, producers and transactional ids that are dated
 //! ahead count from when it first found them.
+//!
+//! Some consequences:
+//!
+//! - Consumers get a timestamp of the wrong unit unchanged. Other records in its segment or object can expire
+//!   with it, even if their timestamps are in the nearer future.
+//! - A timestamp in the future does not keep the local copy of a record that is in the store. In the library
+//!   it keeps no record on disk, because the age then counts from when the record was sealed.
+//! - Records that arrive while the clock is ahead can outlast their retention. After the clock is corrected,
+//!   they expire with the next records, or once the process has run for about one retention period.
 
 use thalweg_io::Clock;
 

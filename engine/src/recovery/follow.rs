@@ -6,6 +6,10 @@
 //!
 //! A shard that is *excluded*, because it is corrupt or unreadable, still gives evidence as far as its WAL
 //! can be read. Another shard is *stalled* at its first atomic append that needs more than that.
+//!
+//! If a device hangs, and shows an unfinished write to some reads only, a reader syncs the file itself after
+//! 200 ms and trusts what it has read. If that write then fails, the reader has returned records that were
+//! never acknowledged, and ends with the error that the log was replaced.
 
 use thalweg_io::{Nanos, Reactor};
 

@@ -1,4 +1,8 @@
 //! Scans the WAL, to find its intact groups and what follows the last of them.
+//!
+//! Recovery tells corruption from a torn write by the groups that follow a bad block, and searches for those
+//! only once. If a faulty read hides all of them, recovery ends the log at that block instead of refusing to
+//! open it. `thalweg repair` uses the same search.
 
 use std::collections::BTreeMap;
 use std::io;

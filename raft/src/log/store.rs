@@ -34,6 +34,10 @@ pub struct StoreConfig {
     /// vote or an entry, which is safe only if it is its groups' only voter, or all nodes start over from
     /// that state. It is needed once after each restore, unless each group's log shows that the group has
     /// only one member. Default: false.
+    ///
+    /// The store cannot see the members if you use `GroupLog` without an adapter. With your own openraft
+    /// types, it sees them only in openraft's own entry type with the default codec, until that entry is
+    /// purged. A learner that was backed up before it saw its own membership looks like a lone voter.
     pub accepts_restore: bool,
     /// Turns the [compression](PartitionConfig::compress) of entries and snapshots on or off, for each group
     /// when it is opened. By default a group stays as it is, and a new one is not compressed.

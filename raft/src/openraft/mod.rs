@@ -3,6 +3,10 @@
 //! [`start`] puts them together, and [`serve`] answers the other nodes. The example `kv` is a whole program.
 //! Commands and responses are bytes, nodes are numbers with a TCP address, and a term has one leader. A
 //! program with its own types uses [`openraft_0_10`](crate::openraft_0_10) instead.
+//!
+//! One listener serves one group. The transport carries no conflict hints, so a leader probes for the point
+//! where a follower's log diverges. A leader stops keeping entries for a follower when a transfer to it
+//! fails, and a triggered snapshot waits for a running transfer.
 
 mod client;
 mod log_store;

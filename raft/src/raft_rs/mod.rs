@@ -5,6 +5,13 @@
 //! [`Transport`] of yours, as [`Envelope`]s that can be written to any stream.
 //!
 //! A program that drives its own `RawNode` needs only a [`LogStore`].
+//!
+//! A `LogStore` passes a snapshot in memory. A `Node` streams it, but handles no messages while it takes one.
+//! A leader stops keeping entries for a follower that is silent for an election timeout, or for
+//! `snapshot_timeout_ticks` after a snapshot.
+//!
+//! raft-rs depends on protobuf 2, whose parser has no recursion limit (RUSTSEC-2024-0437). The adapter parses
+//! only membership changes as protobuf, and limits them to 2 KiB, which bounds the recursion.
 
 mod claims;
 mod convert;

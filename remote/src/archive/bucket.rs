@@ -54,7 +54,11 @@ pub enum ArchiveError {
 /// the end. For it, the archive polls the store every second, and up to every 10 s once the store is idle. An
 /// atomic append may be uploaded in parts. The ids of the partitions are not those of the data directory.
 ///
-/// A broker's store can be read too: its partitions hold Kafka's batches as opaque records.
+/// It shows a deleted partition until the writer has dropped it from the store, and has no named positions.
+///
+/// A broker's store can be read too: its partitions hold Kafka's batches as opaque records, which only the
+/// commands decode. For hybrid and diskless topics, append `/diskless` or `/stateless` to the URL's path.
+/// The archive leaves out the records that are still in WAL objects.
 ///
 /// Keep the archive while you read its partitions: their readers end when the last clone is dropped. A forked
 /// child has to open its own.

@@ -29,6 +29,14 @@ use crate::tier::read_only::{Client, ReadOnlyTier};
 /// retention within a second, and at once after a [`refresh`](LogView::refresh). If the store fails or is
 /// another log's, the read fails with [`FetchError::History`](thalweg::FetchError::History).
 ///
+/// While it reads the store, the view lists it once a second. During an outage, such a read fails within
+/// about 30 s, and a shared or named reader's `try_next` and `seek` block until then. The view also refuses
+/// an older copy of its store. After the log has moved to another store, open the view again.
+///
+/// A partition's `info` covers the store, but `describe` and `watermarks` cover only the disk. Unlike a
+/// program, a broker may turn tiering off while some records are only in the store. The view then finds those
+/// through the directory's copy of the manifest.
+///
 /// ```
 /// # let dir = tempfile::tempdir()?;
 /// # let data = dir.path().join("data");

@@ -2,6 +2,9 @@
 //!
 //! Stores differ: Azure cannot start a listing after a name, and S3 Express returns names in no particular
 //! order. So nothing is assumed about the pages, and they are filtered and sorted here.
+//!
+//! S3 Express also lists only whole folders. After a restart, that takes 12,000 requests at 100 TB, and
+//! retention waits for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,8 @@
 //! Each start creates an empty object with the next number and a random name: first in the directory, then in
 //! the store. Only then does it delete the earlier ones. After a crash at any point, the directory therefore
 //! has the store's newest object. A copy that was made before that start lacks it.
+//!
+//! A program's `Tier` or `ObjectLog` is fenced by a snapshot of its directory that was taken while it ran.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! The leader epoch that would prove it is lost with the segment. The manifest still has each run's offsets,
 //! size, record count and timestamps. Records of another leader share all of those only if producers have
 //! sent the same batches to both.
+//!
+//! So a hybrid partition whose newest segment is lost opens only if its leader's disk still has all of that
+//! segment's records.
 
 use thalweg::detail::ReplicaInfo;
 use thalweg::internal::record::RunTimes;

@@ -20,9 +20,14 @@ use crate::tier::TierExt;
 
 /// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
 ///
-/// If the store has lost a stream's claim, a successor may have reused that stream's offsets. The claim can
-/// then reappear, so a higher epoch replaces a lower one from the first offset that both have. A lower epoch
-/// that only continues the log stays: an exclusive owner's generation falls if it finds no claim.
+/// If the store loses a stream's claim just before a failover:
+///
+/// 1. The successor misses that stream's unmerged batches, and reuses their offsets.
+/// 2. The claim can reappear, so a later replay finds both streams. The higher epoch then replaces the lower
+///    one from the first offset that both have. In a cluster that is the successor's, because epochs rise.
+/// 3. A single broker or an `ObjectLog` takes its epoch from the claims that it finds, so the successor's
+///    may be the lower one. Its batches stay if they only continue the log. Otherwise all its unmerged
+///    batches of that partition are lost, although they were acknowledged.
 fn chain<'a>(
     name: &str,
     merged: Offset,

@@ -1,5 +1,7 @@
 //! Takes partitions over from their earlier writers. Those that are attached at about the same time share
 //! the requests to the store.
+//!
+//! Only a writer's own data directory reveals that the store has lost its last WAL objects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

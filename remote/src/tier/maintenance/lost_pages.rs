@@ -4,6 +4,8 @@
 //! The search reads every other page and lists the whole store, so it runs concurrently with the passes. A
 //! file number is committed only once, so an object that one version of the root does not lead to is never
 //! used again.
+//!
+//! An object with the records of several partitions is never deleted if a lost page listed one of them.
 
 use std::sync::Arc;
 

@@ -5,6 +5,14 @@
 //!
 //! The forwarder checks at its start, before it commits, and every 5 s while idle. It finds the missing
 //! offsets by looking up the topic's last forwarded record in the log.
+//!
+//! It misjudges these cases:
+//!
+//! - Without `--offset-header`, it may repeat some records if the log has identical ones, or no longer has
+//!   the topic's last one.
+//! - It misses a loss if the topic has grown again, and retention or compaction has removed the new record at
+//!   that offset.
+//! - If an election loses the latest positions but not their records, it sends those records twice.
 
 use std::fmt;
 use std::ops::Range;
