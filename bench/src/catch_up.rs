@@ -1,4 +1,7 @@
 //! Readers that catch up from disk during appends, and what they cost those appends.
+//!
+//! It writes a backlog of 1 GiB, restarts, and rereads the backlog during appends. At most five trials share
+//! `--duration`.
 
 use std::slice;
 use std::time::Duration;

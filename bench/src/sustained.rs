@@ -1,4 +1,8 @@
 //! Appends at full speed for many seconds, so that sealing, merging, compaction and retention must keep up.
+//!
+//! It appends for `--duration`, or until the log has 16 GiB or half of the free space. Its bytes come from
+//! `/proc/self/io`, with up to 2 s of background work after the load. It runs one trial, unless you name it
+//! and give `--rounds`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

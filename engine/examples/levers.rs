@@ -4,6 +4,15 @@
 //!
 //! Each argument after DIR is a variant: words of [`Variant::parse`], joined by commas. The variants take
 //! turns in five trials, each of which appends for three seconds to a new log.
+//!
+//! The figures of "The lowest p99" in `tuning/README.md` come from this program. All its steps but the ninth
+//! use `prepare`, and steps 1 to 5 compare separate runs. Its terms are:
+//!
+//! - Local: `blocking` or `wait`: a closed loop of at most 2,000 appends a second.
+//! - Cloud: `stream`, on the emulated disk `cloud` with `SPREAD=0.35`.
+//! - A cold reader: `reader`.
+//! - A bulk writer: `dd`, with direct writes of 4 MiB.
+//! - Busy cores: Shell loops.
 
 #![forbid(unsafe_code)]
 

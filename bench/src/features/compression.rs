@@ -1,5 +1,25 @@
 //! The benchmark `compression`. Each trial measures each way with compression and without it, and then the
-//! peer. `docs/reference/benchmarking.md` describes the rows.
+//! peer. The rows with an object store switch `tier.compress`, and the others the partition's `compress`.
+//!
+//! Every record begins with its number in 8 bytes. The rows measure:
+//!
+//! - `append.appender`, `append.batch`, `append.in-flight`: Appends to a new log for `--seconds`: through an
+//!   appender, in batches of up to 1,000 records and 512 KiB that one caller waits for, and with four such
+//!   batches in flight.
+//! - `scan.disk`, `scan.store`: Reading 128 MiB, from segments after a restart, and from a store whose GETs
+//!   take 30 ms and share a link of 1 Gbit/s.
+//! - `get.*`: 2,000 lookups. `promoted` segments keep the WAL's LZ4, `copied` ones have zstd, and `batched`
+//!   ones were written in batches as above. `cached` records are in the tail cache.
+//! - `size.disk`, `size.batches`, `size.singles`: Stored bytes for each byte of values: on disk, and in the
+//!   bucket after appends of 100 records and of one. The bucket's bytes include its manifest, and are also
+//!   compared with one file of the same batches at zstd's level 1.
+//! - `p99.sealing`: 2,000 appends a second of up to 3 KB, to 100 partitions, which sealing copies four times
+//!   in a trial.
+//! - `p99.upload`: 2,000 appends a second to a local partition, during the upload of another partition's 128
+//!   MiB.
+//!
+//! raft-engine gets the same batches from one thread or from four, and beside the appender batches that are
+//! ten times as large.
 
 use std::fs::{self, File};
 use std::io::Read as _;

@@ -1,4 +1,4 @@
-//! The rows. `docs/reference/benchmarking.md` describes each.
+//! The rows. The comment of the parent module describes each.
 
 use std::process::Command;
 

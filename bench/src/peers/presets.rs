@@ -1,4 +1,38 @@
 //! The named selections of loads, engines and figures.
+//!
+//! `latency`, with N records a second:
+//!
+//! - `growing.N`, `retaining.N`: all engines keep the records, or all discard old ones. Thalweg runs with and
+//!   without io_uring. The *bare log* only overwrites a file, with all records that have arrived.
+//! - `mixed.N`: as `retaining.N`, but one record in 5,000 goes to a partition that is kept. No peers.
+//! - `prepared.N`: the first 3 s of a new, prepared log. No peers.
+//! - `new.N`, `reopened.N`: each trial is the first load of a log that is not prepared, unless the settings
+//!   have `prepare_log`. A reopened log had the same load for a fifth of that time. No peers.
+//!
+//! `threads` has N callers, at full speed (`full.N`) and at 4,000 records a second together (`paced.N`).
+//! Thalweg is called from threads and from tokio tasks, with and without a tailing reader. The peers have
+//! only blocking calls, and no reader.
+//!
+//! `side-by-side`:
+//!
+//! - `one`, `two`, `many`: 1, 2 and 64 threads that wait for each record.
+//! - `batch`, `batches`: 1 and 4 threads that wait for batches of 512. A batch is one latency sample.
+//! - `pipelined`: one thread with 1,024 appends in flight. The peers have no such call.
+//! - `burst`: 64 records at a time over 1,000 partitions, which retain 256 MiB together.
+//! - `partitions`: one thread that waits for each record, over 100 such partitions.
+//! - `raft`, `rafts`, `raft-group`: Raft saves by 1 and 64 threads to 100 groups, and by 64 threads to one.
+//!   Nothing is compacted, so a trial lasts at most 10 s.
+//!
+//! `waiting`, and `peers` with more ways to call Thalweg. Their logs start empty and keep all records:
+//!
+//! - `one`, `many`, `batch`: 1 and 64 threads, and batches of 64.
+//! - `paced.N`: one thread at N records a second, with `append_blocking` and with tickets.
+//! - `accepted.N`: N records a second of 100 bytes with `Ack::Accepted`, beside an unsynced `write`.
+//!
+//! A log that discards old records is first filled until it reuses its files. Each load then has `--rounds`
+//! trials of `--duration`, or of `--seconds` for `peers`. In the report, `throughput-1.svg` plots the
+//! throughput against the threads. For `latency`, it and `throughput-2.svg` plot p50 and p99 against the
+//! `growing` loads. `peers.svg` shows Thalweg's throughput relative to the best peer's in the same trial.
 
 use super::Selection;
 use super::accepted::Stage;

@@ -1,6 +1,11 @@
 //! Records of 40 bytes from one thread: the appender and ordinary appends, beside a bare log.
 //!
 //! Each trial has a new, unprepared log with one partition, whose retention keeps it from filling the disk.
+//!
+//! The log retains 512 MiB, and the thread sends flat out and at 500,000 records a second. Times include a
+//! reading of the clock. Flat out, one call in 61 is timed, and every call in a load of its own. The *bare
+//! log* copies each record into a buffer under a lock, and a second thread writes as many bytes to a
+//! prewritten file, without a checksum or an index.
 
 mod drive;
 mod writers;

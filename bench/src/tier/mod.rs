@@ -2,6 +2,8 @@
 //! both on appends.
 //!
 //! The default store is a folder on the log's disk, so the figures include no network.
+//!
+//! The records are constant, so they are uploaded without compression, as in `bench modes`.
 
 mod bed;
 mod beside;

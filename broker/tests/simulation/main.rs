@@ -1,8 +1,8 @@
 //! Whole brokers in one process, on virtual time, with simulated disks, network and object store.
 //!
 //! `world/` runs deployments and injects faults, and `client/` speaks the Kafka protocol to them.
-//! `scenarios/` has scripted tests, and `campaign/` seeded ones. `docs/internals/testing.md` explains the
-//! design.
+//! `scenarios/` has scripted tests, and `campaign/` seeded ones. `docs/internals/testing.md` says how to run
+//! them.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,35 @@
-"""The clients of the soak test. The test repeats each of their steps on its own thread."""
+"""The clients of the soak test. The test repeats each of their steps on its own thread.
+
+A cluster of three nodes and a single broker share one host and one MinIO. Each gets this load from
+confluent-kafka, which has its defaults except for `enable.idempotence=true` and `auto.offset.reset=earliest`.
+A record has 2,000 bytes.
+
+- Seven topics of three partitions: 10 records a second for each partition. A local, a tiered, a hybrid and a
+  diskless topic keep 10 minutes. Of three more local topics, one keeps 4 minutes, one keeps 8 MiB per
+  partition, and one is compacted.
+- Transactions: One every 3 s, with a group's offset and a record in each of the four modes. A fifth are
+  aborted.
+- Churn: A new topic, producer, client id and group every 12 s in the cluster, and every 3 s on the single
+  broker, unless a round takes longer. Rounds use all modes and both group protocols, and half have a new
+  transactional id. Topics are deleted after 90 s. Half of the groups are deleted, and the others are left to
+  expire.
+- Replays: Every 30 s, a new consumer reads the last 3 minutes of a partition, or all of a compacted one,
+  without committing. Tiered and hybrid topics have a local retention of one minute.
+
+The cluster is backed up every 8 minutes. Every 4 minutes, node 1 or node 2 gets `SIGKILL`, and stays down for
+1 s or 20 s. **Node 3 and the single broker are never killed**, because a restart hides leaks.
+
+The test retries a failed request. It logs each of these failures, goes on, and exits with 1 at the end:
+
+- An acknowledged record is lost, corrupt, repeated, out of order, or not read within 5 minutes.
+- A record of an open or aborted transaction is read, or only a part of a transaction.
+- A long-lived idempotent producer reports a failed delivery.
+- A broker panics or exits.
+- A part of the load, a backup or the recovery from a kill does not succeed for 6 minutes.
+- A series of samples grows.
+- The kills leave more than 24 fences or 6 quarantined files each, on average.
+- A quarantine exceeds its bound. The series of a node's files and bytes leave it out.
+"""
 
 import itertools
 import random

@@ -1,6 +1,29 @@
 """Judges whether the samples of a soak test level off, and plots them beside the CSV file.
 
-docs/internals/testing.md has the rule. The exit status is 1 if a series breaks it.
+The exit status is 1 if a series grows.
+
+The test takes samples every 15 s. It leaves out the first 30 minutes, and divides the rest into thirds. A
+series *grows* if its median in the last third exceeds that in the first by the tolerance, and that in the
+second by a quarter of the tolerance, and the same holds for its 10th percentile. A sawtooth or an early step
+therefore passes. In a two-hour run, so does a leak of less than the tolerance per hour. A run of under 55
+minutes is not judged.
+
+A killed node's memory starts again every 8 minutes, so the test compares only its 90th percentile. All memory
+counts without the caches of tiered storage, up to their size, because the replays take hours to fill them.
+`thalweg_manifest_cached_bytes` says what they hold.
+
+A latency sample covers about 450 records in 45 batches, so it shows a trend and is no benchmark. The plot
+shows medians of adjacent samples, and the printed table has the peaks.
+
+With default settings, memory is larger, and groups and transactional ids expire only after a week.
+`--accelerated` makes caches fill and state expire within the first 30 minutes.
+
+Some state outlasts the run and has no setting. Tombstones of deleted topics and groups stay on disk for a
+day. A partition remembers an idle producer for a day, so the churn's producers write only to topics that are
+deleted.
+
+Two counts grow with the kills by design, so the test also plots them alone: the fencing objects that each
+failover leaves in the bucket, and the unfinished segments that a kill leaves in the quarantine.
 """
 
 import argparse

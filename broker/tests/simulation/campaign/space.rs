@@ -2,6 +2,10 @@
 //!
 //! The rule: once the faults end, writes resume and the disk returns within its retention, or an alert says
 //! why not. The disks stay small, and no operator acts unless an alert names a cause that lasts.
+//!
+//! Within 130 s, expired records must be gone for clients and from every replica, and the segments must be
+//! within their bound. Only the timestamp from tomorrow excuses that, and only if `thalweg_retention_held`
+//! names it. Uploaded records must leave the disk even then, and a trim must end the hold.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -1,6 +1,16 @@
 //! Runs programs and events in the order of virtual time, and skips the time between them.
 //!
 //! Each program has a tokio runtime of its own, so that a kill drops all its tasks and a pause stops them.
+//!
+//! A node finds its process in its thread's context. Without the feature `planted` that lookup is a constant
+//! `None`, and without `sim` the simulated disk and stores are not compiled. The test binary replaces
+//! `clock_gettime` and `getrandom`, which also covers openraft, `HashMap` and `select!`. It replaces
+//! `epoll_wait` to learn each runtime's next timer.
+//!
+//! This follows turmoil's design. We do not use turmoil (0.7) itself, because it polls every host at a fixed
+//! tick, even an idle one, and cannot pause a host. The engine's disk needs microseconds and the timeouts
+//! need minutes, so no tick suits both. mad-turmoil reads turmoil's clock and takes one seed per process, and
+//! madsim needs a second build.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

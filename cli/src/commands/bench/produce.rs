@@ -1,4 +1,6 @@
 //! `thalweg bench produce`: a closed loop of producers against running brokers.
+//!
+//! Each connection sends its producers' records as one uncompressed batch, to each partition in turn.
 
 use std::io::Write;
 use std::process::ExitCode;

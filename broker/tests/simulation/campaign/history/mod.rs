@@ -1,4 +1,24 @@
 //! What clients sent and saw. Nothing in here comes from inside a broker.
+//!
+//! The campaign checks these rules:
+//!
+//! - A record that was acknowledged or read keeps its one offset, and is in its producer's order. Every fetch
+//!   of that offset returns it, unless compaction, retention or DeleteRecords may have removed it. A key does
+//!   not outlive its tombstone.
+//! - Below its visible end, a fetched partition advances, at the latest when its turn in a fetch session
+//!   comes. Only a read from the store, or a wait of seconds, excuses that. The scenarios check this too.
+//! - A search by time skips no record and names no wrong leader epoch, and no leader reports a truncation.
+//! - Retention removes only records that were old enough while it was short, and in the end removes all of
+//!   them.
+//! - A transaction's records and offset are visible together or not at all, and never before its commit.
+//! - A setting, credential, ACL, topic or group offset has the value of its last acknowledged change, or of
+//!   one that timed out. A change that was reported as failed never takes effect, and all nodes agree in the
+//!   end.
+//! - No producer epoch is given out twice, and a fenced producer or group member commits nothing.
+//! - `recover` keeps what was committed to the store or was due for upload. It leaves no open transaction,
+//!   and no group offset beyond the end.
+//! - No node panics or exits by itself, and no client gets a fatal error. Once the faults stop, the
+//!   deployment becomes healthy and every client finishes its work.
 
 mod log;
 mod register;

@@ -1,4 +1,11 @@
 //! `thalweg bench cluster`: three brokers on this machine, beside a single one.
+//!
+//! - **A slow disk** is a controller that sleeps 50 ms before each write. The measurement starts 10 s later,
+//!   when that node has left the ISR. On one machine, two replicas commit faster than three, so the baseline
+//!   is the same cluster with that node stopped.
+//! - **A metadata change** is complete once all three nodes have applied it. In the mix, each client creates
+//!   topics of one partition, alters their retention, reassigns them to two of their three replicas and
+//!   deletes them. Each topic in a request counts as one change.
 
 mod failover;
 mod idle_partitions;
