@@ -6,6 +6,9 @@
 //!
 //! The link carries stored bytes, and a plan counts unpacked ones. So a round assumes that its records shrink
 //! as those of the last round did, and ends an object early if they do not.
+//!
+//! A process first uploads 128 KiB, and then as much at a time as the link carries in 2 s. That time grows to
+//! an eighth of the time that it has spent uploading, up to 30 s, and shrinks to fit the timeout of a close.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
