@@ -1,4 +1,10 @@
 //! Idempotent producers (KIP-98): a retried batch is stored once, and a producer's batches keep their order.
+//!
+//! If a producer never resends a refused batch, its next batch gets `OUT_OF_ORDER_SEQUENCE_NUMBER` at the
+//! fourth attempt. A broker remembers at least its last 200,000 refusals.
+//!
+//! The new leader of a tiered partition normally takes writes without reading the store. It has to read the
+//! store first if no replica has a snapshot, which can happen after a repair or an unclean election.
 
 mod aborts;
 mod admission;

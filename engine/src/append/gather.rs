@@ -1,6 +1,13 @@
 //! Lets the next group wait briefly for the callers that the last one has released.
 //!
 //! Otherwise callers that wait for each append split into two sets, which alternate and need a sync each.
+//!
+//! Measured against a build without it, on the emulated disk `consumer`: 16 threads that call
+//! `append_blocking` with 200 bytes store 4,280 (3,670–4,460) records a second instead of 2,260
+//! (2,220–2,450). The bursts of `append_many` save syncs in the same way: with 64 records of 4 KiB over 1,000
+//! partitions, they store 16,500 (14,700–16,600) instead of 10,300 (9,300–11,400). Both change the rate by at
+//! most 6% on `cloud`, which takes several syncs at once. Bursts of 200-byte records gain under 20% on every
+//! disk.
 
 use thalweg_io::Nanos;
 

@@ -2,6 +2,10 @@
 //!
 //! `prepare.rs` creates and fills the files, as it does for any log. A file in use is never filled, because
 //! the zeros would race with commits. It retires instead, and a new file takes its place.
+//!
+//! The files matter on a slow volume. At 20,000 appends a second on the emulated disk `small-cloud`, the p99
+//! is 5.9 ms (5.9–6.0) with them, and 9.9 ms (9.5–10.0) with `prefault_cache` alone. On `cloud`, that setting
+//! alone does as well.
 
 use std::rc::Rc;
 

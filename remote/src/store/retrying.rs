@@ -1,6 +1,11 @@
 //! Adds retries, timeouts and a concurrency limit to any object store.
 //!
 //! Timeouts count from the last byte that [moved](super::report_progress), so they suit any size and link.
+//!
+//! Reads and writes are retried after timeouts, broken connections, corruption in transit (such as
+//! `BadDigest`), and the statuses 408, 409, 429 and 5xx except 501. Reads are also retried after 412 and 416.
+//! Other refusals and redirects are reported with their status, and so is Azure's 409 for a blob that is
+//! archived, immutable or has a snapshot.
 
 mod config;
 mod stats;

@@ -11,6 +11,12 @@
 //! Until then each node uses its own settings.
 //!
 //! A node copies the metadata log first, to learn the terms. It uploads no records until it is admitted.
+//!
+//! The first terms are recorded when the cluster forms, after `cluster init`, or once all members have
+//! started at level 3. Until then, a node takes an omitted default from its own partitions. So that the
+//! choice deletes no records, a cluster with topics takes the highest of its nodes' retentions, compaction
+//! lags, `max.message.bytes` and `min.insync.replicas`, and only the cleanup policies that all nodes have. A
+//! node that was already running with another value keeps it, also through restarts.
 
 mod review;
 mod settings;

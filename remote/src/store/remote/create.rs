@@ -3,6 +3,11 @@
 //! opendal sends Google and Azure no checksum, and takes two round trips or more on Google.
 //!
 //! Sources: Google Cloud Storage JSON API, "Objects: insert"; Azure Blob Storage REST API, "Put Blob".
+//!
+//! An object is sent to S3 and Google with its CRC-32C, and to Azure with its MD5 and with the CRC-32C as
+//! metadata. A part of a multipart upload has its MD5, or its SHA-256 on S3 Express and its CRC-32C on
+//! Google. Thalweg then compares a segment's length and CRC-32C with the object's metadata, and does not
+//! download it again. A read of a whole object is compared with the stored CRC-32C.
 
 use std::collections::HashMap;
 

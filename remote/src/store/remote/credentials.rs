@@ -4,6 +4,15 @@
 //! may sign as another identity. Here one source is selected from what is configured, and `cache.rs` decides
 //! when it is asked. Its failures are the failures of the requests. All of them count as transient, because
 //! neither reqsign nor the token services reliably tell an outage from a refusal.
+//!
+//! - Temporary credentials are renewed at half of their remaining lifetime, and requests do not wait for
+//!   that. If a renewal fails, the previous ones are used until they expire. A role's `source_profile` is
+//!   read at each renewal.
+//! - If the store refuses the credentials, they are renewed at most once in 5 s, and the request is repeated
+//!   if they have changed. It waits up to 3 s for that. A second refusal is reported, unless S3 or Azure says
+//!   that they have expired, which counts as an outage.
+//! - Until there have been credentials once, a request reads the profiles and CA bundles again, at most once
+//!   a second.
 
 use std::fmt;
 

@@ -1,5 +1,8 @@
 //! Object compaction on request: merges small objects into as few as possible. Automatic merging does less,
 //! to bound write amplification.
+//!
+//! Automatic merging leaves an upload that has a quarter of `tier.object_bytes_max` of one partition's
+//! records, unless compression has shrunk it to under 1/32 of that setting.
 
 use thalweg::detail::FileNumber;
 
