@@ -6,6 +6,8 @@
 //! 3. No broker answers a [roll call](roll_call). A snapshot of a running broker fails here. The call takes
 //!    seconds, so it is made only if the last run did not stop cleanly, and may still go on somewhere else.
 //!
+//! During an outage, a broker serves its local topics, and makes the checks when the store responds.
+//!
 //! An older copy of the store goes unnoticed by a process without a data directory. So does a copy that lacks
 //! only the last 30 s before a power cut, or only the commits of a node that is down.
 

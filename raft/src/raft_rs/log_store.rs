@@ -17,7 +17,18 @@ const MAGIC: [u8; 4] = *b"TLWR";
 
 /// A [`raft::Storage`] for a program that drives its own `RawNode`. Cheap to clone; threads share it freely.
 ///
-/// As with any storage, raft-rs panics if a read fails.
+/// As with any storage, raft-rs panics if a read fails. The program makes these calls:
+///
+/// - Before `RawNode::new`: `set_conf_state(0, &founders)`, which is ignored on a restart.
+/// - For each `Ready`: `persist(&ready)`. For many groups, `apply_snapshot` and `start_save` let the saves
+///   share a sync.
+/// - When a `LightReady` has a commit index: `log().set_commit(index)`, which is stored with the next write.
+/// - After `apply_conf_change`: `set_conf_state(entry.index, &members)`, which syncs.
+/// - A committed change at or below `conf_index()`: skip it, because the node has started with its result.
+/// - If `take_snapshot_request()` is true or the log is long: `create_snapshot(applied, &members, data)`,
+///   then `compact(first)`. Keep the entries after a snapshot in transit.
+/// - On a restart: restore `log().snapshot()` if your state machine is behind it. Call
+///   `log().set_commit(applied)` if the machine keeps its own state.
 #[derive(Clone, Debug)]
 pub struct LogStore {
     log: GroupLog,
