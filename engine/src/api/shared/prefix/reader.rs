@@ -292,8 +292,8 @@ impl PrefixReader {
     }
 
     /// Waits until the stored position survives a power cut, and its file no longer has the names of deleted
-    /// partitions. Without this call, a reader that is read from removes those 10 s after the store, and so
-    /// does closing or opening it.
+    /// partitions. Without this call, a reader that is read from removes those 10 s after the store. Closing
+    /// or opening the reader removes them too.
     ///
     /// # Errors
     /// [`PrefixError::Position`]; `Unnamed`.
