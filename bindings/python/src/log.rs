@@ -16,7 +16,7 @@ use crate::background::{Transfer, spawn};
 use crate::operation::Operation;
 use crate::owner::Owner;
 use crate::partition::Partition;
-use crate::values::{Fields, raise, to_batch, to_ranges, to_texts};
+use crate::values::{Fields, raise, to_batch, to_json, to_ranges};
 
 #[pyfunction]
 pub(crate) fn open(directory: PathBuf, flags: u32, settings: String) -> Operation {
@@ -172,7 +172,7 @@ impl Log {
 
     fn store_status(&self) -> Operation {
         let log = self.handle.clone();
-        Operation::start(spawn(move || operations::store_status(log.writer()?).map(to_texts)))
+        Operation::start(spawn(move || operations::store_status(log.writer()?).map(to_json)))
     }
 
     fn is_guest(&self) -> bool {
@@ -185,7 +185,7 @@ impl Log {
 
     fn metrics(&self, shard: usize) -> Operation {
         let log = self.handle.clone();
-        let request = async move { log.metrics(shard).await.map(to_texts) };
+        let request = async move { log.metrics(shard).await.map(to_json) };
         match self.handle {
             LogHandle::Writer(_) => Operation::start(request),
             LogHandle::ReadOnly(_) => Operation::start(spawn(|| block_on(request))),

@@ -15,7 +15,7 @@ use crate::operation::Operation;
 use crate::owner::Owner;
 use crate::reader::{Place, Reader, read_from};
 use crate::subscription::Subscription;
-use crate::values::{Fields, Stored, raise, to_batch, to_texts};
+use crate::values::{Fields, Stored, raise, to_batch, to_json};
 
 #[pyclass(frozen)]
 pub(crate) struct Partition {
@@ -113,7 +113,7 @@ impl Partition {
         let partition = self.handle.clone();
         self.start(async move {
             let info = partition.describe().await?;
-            Ok((info.log_start.0, info.flushed.0, info.bytes, to_texts(settings::flatten(&info.config)?)))
+            Ok((info.log_start.0, info.flushed.0, info.bytes, to_json(settings::flatten(&info.config)?)))
         })
     }
 

@@ -59,9 +59,9 @@ impl<'py> IntoPyObject<'py> for Stored {
     }
 }
 
-/// Names, with their values as JSON.
-pub(crate) fn to_texts(fields: Vec<(String, impl ToString)>) -> Vec<(String, String)> {
-    fields.into_iter().map(|(name, value)| (name, value.to_string())).collect()
+/// The fields as one JSON object.
+pub(crate) fn to_json(fields: Vec<(String, serde_json::Value)>) -> String {
+    serde_json::Value::from_iter(fields).to_string()
 }
 
 /// The fields of each `thalweg.LostRange`.

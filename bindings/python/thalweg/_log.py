@@ -38,8 +38,9 @@ def _to_text(settings: Settings) -> str:
     return " ".join(name + "=" + value.replace(" ", r"\u0020") for name, value in pairs)
 
 
-def _from_texts(texts: list[tuple[str, str]]) -> dict[str, Any]:
-    return {name: _json().loads(value) for name, value in texts}
+def _from_json(text: str) -> dict[str, Any]:
+    fields: dict[str, Any] = _json().loads(text)
+    return fields
 
 
 def _natural(number: int, meaning: str) -> int:
@@ -420,7 +421,7 @@ class Log:
 
         `last_failure` says why uploads wait, or is None.
         """
-        return _from_texts(wait(self._native.store_status()))
+        return _from_json(wait(self._native.store_status()))
 
     def cores(self) -> list[int]:
         """The core of each shard; empty if they are not pinned. The setting `cores` chooses them."""
@@ -428,7 +429,7 @@ class Log:
 
     def metrics(self, shard: int = 0) -> dict[str, int]:
         """A shard's counters and latencies."""
-        return _from_texts(wait(self._native.metrics(shard)))
+        return _from_json(wait(self._native.metrics(shard)))
 
 
 class Erased(NamedTuple):
@@ -575,7 +576,7 @@ class Partition:
     def describe(self) -> PartitionInfo:
         """The partition's offsets, size and settings."""
         start, end, size, settings = wait(self._native.describe())
-        return PartitionInfo(start, end, size, _from_texts(settings))
+        return PartitionInfo(start, end, size, _from_json(settings))
 
     def describe_size(self) -> SizeInfo:
         """The partition's size after and before compression."""

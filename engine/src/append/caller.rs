@@ -7,11 +7,14 @@ use crate::append::formed::Formed;
 use crate::append::handover::{Commit, Handover, Role, Step};
 use crate::append::persist::{GroupWrite, Stamp, Submission};
 use crate::append::pipeline::Pipeline;
+use crate::ids::PartitionId;
 use crate::mailbox::callers::CallerCommit;
 use crate::mailbox::fetch::FetchRequest;
+use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::metrics::PublishedGroup;
+use crate::read::describe::describe;
 use crate::read::fetch::{serve_cached, serve_from_memory};
 use crate::state::State;
 
@@ -220,5 +223,13 @@ impl CallerCommit for Handover<Loan> {
         let serve = |loan: &mut Loan| request = request.take().and_then(|request| loan.fetch(request));
         self.visit(serve, || mailbox.wake());
         request
+    }
+
+    fn describe_here(&self, mailbox: &Mailbox, id: PartitionId) -> Option<PartitionInfo> {
+        let mut info = None;
+        // A view may have to be refreshed first.
+        let serve = |loan: &mut Loan| info = describe(&loan.state, id).filter(|_| loan.state.view.is_none());
+        self.visit(serve, || mailbox.wake());
+        info
     }
 }

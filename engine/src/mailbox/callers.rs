@@ -5,8 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use thalweg_io::priority;
 
+use crate::ids::PartitionId;
 use crate::mailbox::Mailbox;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
+use crate::mailbox::query::PartitionInfo;
 
 /// The steps of a shard that other threads can take while it lends its state.
 pub(crate) trait CallerCommit: Send + Sync {
@@ -15,6 +17,11 @@ pub(crate) trait CallerCommit: Send + Sync {
 
     /// Serves a fetch, or returns it if the shard has to serve it.
     fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest>;
+
+    /// None if the shard has to describe the partition.
+    fn describe_here(&self, _mailbox: &Mailbox, _id: PartitionId) -> Option<PartitionInfo> {
+        None
+    }
 }
 
 pub(crate) struct Callers {
@@ -54,8 +61,7 @@ impl Callers {
     pub(super) fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
         let is_catching_up = request.for_history || request.promise.is_some();
         let may_serve = match request.is_lookup {
-            // One in 256 goes to the shard, so that a task that polls with lookups yields to its executor.
-            true => self.lookups.fetch_add(1, Ordering::Relaxed) != u8::MAX,
+            true => self.may_look_up(),
             false => request.wait && matches!(request.from, ReadFrom::Offset(_)),
         };
         if is_catching_up || !may_serve {
@@ -63,6 +69,15 @@ impl Callers {
         }
         let Some(steps) = self.steps(mailbox) else { return Some(request) };
         steps.fetch_here(mailbox, request)
+    }
+
+    pub(super) fn describe_here(&self, mailbox: &Mailbox, id: PartitionId) -> Option<PartitionInfo> {
+        self.steps(mailbox).filter(|_| self.may_look_up())?.describe_here(mailbox, id)
+    }
+
+    /// One lookup in 256 goes to the shard, so that a task that polls with lookups yields to its executor.
+    fn may_look_up(&self) -> bool {
+        self.lookups.fetch_add(1, Ordering::Relaxed) != u8::MAX
     }
 
     /// Records the shard's priority, which can change at any time. Must be called on the shard's thread.

@@ -23,6 +23,7 @@ use crate::mailbox::lane::{Lane, WAITING_BYTES, Waiting};
 use crate::mailbox::linger::Linger;
 use crate::mailbox::priority::Classify;
 use crate::mailbox::progress::Progress;
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::refusal::ShardLosses;
 use crate::mailbox::relay::Relay;
 use crate::mailbox::request::Request;
@@ -203,6 +204,13 @@ impl Mailbox {
                 Some(fetch) => Request::Fetch(fetch),
                 None => return Ok(()),
             },
+            Request::Query(QueryRequest::Describe(id, slot))
+                if self.is_empty()
+                    && let Some(info) = self.callers.describe_here(self, id) =>
+            {
+                slot.fill(Some(info));
+                return Ok(());
+            }
             request => request,
         };
         let lane = self.lane(&request);

@@ -11,6 +11,7 @@
 //! A *strict* fetch is for a caller that reserves memory first. If the first batch exceeds its limit, the
 //! shard reports that batch's size from an index instead of reading it.
 
+pub(crate) mod describe;
 mod disk;
 mod extents;
 pub(crate) mod fetch;

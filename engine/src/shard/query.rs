@@ -7,11 +7,12 @@ use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
-use crate::mailbox::query::{PartitionInfo, QueryRequest, ReplyGuard};
+use crate::mailbox::query::{QueryRequest, ReplyGuard};
 use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot, TrimKind};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::metrics::{DiskStats, ShardStats};
+use crate::read::describe::describe;
 use crate::read::wait::wake_readers;
 use crate::scheduler::{Class, Resource};
 use crate::shard::backup::{pin_files, send_image};
@@ -36,7 +37,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
         QueryRequest::Upgrade(slot) => upgrade(core.clone(), ReplyGuard(slot)),
         QueryRequest::Prepare(reply) => start_preparing(core, reply),
         QueryRequest::Erase(call, slot) => start_erasing(core, call, ReplyGuard(slot)),
-        QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
+        QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state(), id)),
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
         QueryRequest::RemoteRange(id, kept, slot) => slot.fill(set_remote_range(core, id, kept)),
@@ -153,30 +154,6 @@ fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
     let extent = state.partitions.get_mut(id).map(Partition::extent);
     state.publish_first_offset(id);
     extent
-}
-
-pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
-    let state = state.borrow();
-    let partition = state.partitions.get(id)?;
-    let stored = state.remote_ranges.get(&id);
-    let (size, store_size) = (partition.size(), stored.map(|it| it.size).unwrap_or_default());
-    Some(PartitionInfo {
-        id,
-        name: partition.name.to_string(),
-        config: partition.config.values(),
-        log_start: state.first_offset(id, partition),
-        local_start: partition.log_start,
-        flushed: partition.flushed,
-        log_end: partition.log_end,
-        bytes: size.bytes,
-        unpacked_bytes: size.unpacked_bytes,
-        store_end: stored.map(|it| it.range.end).filter(|end| *end > Offset(0)),
-        store_bytes: store_size.bytes,
-        store_unpacked_bytes: store_size.unpacked_bytes,
-        segments: partition.runs.count(),
-        merged: partition.runs.merged(),
-        tombstones_end: partition.tombstones_end,
-    })
 }
 
 fn disk_stats(core: &Core) -> DiskStats {

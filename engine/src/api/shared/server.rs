@@ -20,6 +20,7 @@ use crate::mailbox::remote::RemoteLog;
 use crate::mailbox::watermarks::Watermarks;
 use crate::manifest::{History, HistoryPoint, SegmentMeta};
 use crate::metrics::ShardStats;
+use crate::read::describe::describe;
 use crate::read::fetch::serve_deferred;
 use crate::recovery::host::Host;
 use crate::recovery::live::{Activity, LiveLog, UpdateError};
@@ -27,7 +28,7 @@ use crate::recovery::open::OpenError;
 use crate::recovery::shard_failure::{ShardFailure, fetch_error};
 use crate::scheduler::Device;
 use crate::segment::{Attempts, ReadFault};
-use crate::shard::query::{describe, stats};
+use crate::shard::query::stats;
 use crate::shard::turn::Shard;
 use crate::state::read_faults::mark_corrupt;
 use crate::state::{Core, State};
@@ -346,7 +347,7 @@ impl Server {
     pub(in crate::api) fn partitions(&self) -> Vec<PartitionInfo> {
         let mut all = Vec::new();
         for core in self.cores().filter(|core| self.failure_of(core.shard.0.into()).is_none()) {
-            all.extend(core.state().partitions.iter().filter_map(|(id, _)| describe(&core.state, id)));
+            all.extend(core.state().partitions.iter().filter_map(|(id, _)| describe(&core.state(), id)));
         }
         all.sort_by(|a, b| a.name.cmp(&b.name));
         // A name may have been deleted on one shard and created on another, while they were read.
@@ -360,7 +361,8 @@ impl Server {
         ids.find_map(|id| {
             let shard = id.0 as usize % self.shards.len();
             let core = self.failure_of(shard).is_none().then(|| &self.shards[shard].core)?;
-            let (info, mut state) = (describe(&core.state, id)?, core.state_mut());
+            let info = describe(&core.state(), id)?;
+            let mut state = core.state_mut();
             let shortfall = state.view_shortfall(id);
             let may_be_stored = state.may_be_stored(id, state.partitions.get(id)?);
             let found = state.partitions.get_mut(id)?;
