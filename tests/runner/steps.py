@@ -18,6 +18,8 @@ THALWEG = TARGET / "debug/thalweg"
 NEXTEST_CONFIG = Path(__file__).parents[2] / ".config/nextest.toml"
 #: The one that has the Kafka clients.
 PYTHON = f"{TARGET}/clients/venv/bin/python3"
+#: The Python packages that the tested recipes use.
+RECIPES = ["polars", "gunicorn"]
 WITH_MODULE = ("bindings/python/tests/with-module", f"{TARGET}/debug")
 BANK = "transfers_are_booked_once_through_kills_and_pauses"
 #: Name, area, part, and script with its arguments. Each of these runs several deployments or clients at once.
@@ -114,7 +116,7 @@ class Steps:
         more += ["--python"] if self.tier == "ci" else []
         return {
             "arrow": step("install Arrow libraries", "bindings/python/tests/install", "arrow"),
-            "polars": step("install polars", "bindings/python/tests/install", "polars", "polars"),
+            "polars": step("install for recipes", "bindings/python/tests/install", "polars", *RECIPES),
             "clients": step("install clients", "tests/clients/install", "clients", *more),
             "minio": step("install MinIO", "tests/install/stores", "stores", "minio"),
             "stores": step("install object stores", "tests/install/stores", "stores"),
@@ -286,9 +288,12 @@ class Steps:
         run = ["bindings/python/tests/run", f"{TARGET}/debug"]
         need_libraries = ["test_arrow", "test_buffers", "test_gevent"]
         tests = sorted({path.stem for path in Path(run[0]).parent.glob("test_*.py")} - {*need_libraries})
+        tests.remove("test_shared")
         yield Step("the Python module", [*WITH_MODULE, "python3", *run, *tests], ["bindings"], in_ci=True)
         with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, *need_libraries]
         yield Step("the Python module with Arrow libraries", with_arrow, ["bindings"], ["arrow"])
+        shared = [*WITH_MODULE, f"{TARGET}/polars/bin/python3", *run, "test_shared"]
+        yield Step("a shared log under gunicorn", shared, ["bindings"], ["polars"], in_ci=True)
         recipes = [*WITH_MODULE, f"{TARGET}/polars/bin/python3", "tests/clients", "recipes"]
         paths = [f"--thalweg={THALWEG}", f"--stores={TARGET}/stores"]
         yield Step("the recipes for tiering", recipes + paths, ["bindings"], ["minio", "polars"], in_ci=True)

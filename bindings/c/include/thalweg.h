@@ -48,6 +48,13 @@
 // Passes new records to readers in other processes through shared memory, which is faster than the files.
 #define THALWEG_SHARE_TAIL 4
 
+// Lets all processes that give this flag write. The first owns the log and serves the others, its guests, of
+// which one takes over when it ends. Only the owner can have appenders.
+#define THALWEG_SHARED 8
+
+// As `THALWEG_SHARED`, but this process never owns the log, and waits for one that does.
+#define THALWEG_GUEST 16
+
 // A flag of `thalweg_prefix_open`: end where the partitions end now, instead of waiting.
 #define THALWEG_PREFIX_TO_END 1
 
@@ -72,8 +79,8 @@ typedef enum {
   THALWEG_STATUS_INVALID = -1,
   // There is no such partition, or no process shares the log.
   THALWEG_STATUS_NOT_FOUND = -2,
-  // Another process has the data directory open, another reader has that name, or the partition has an
-  // appender.
+  // Another process has the data directory open, another reader has that name, the partition has an
+  // appender, or only the owner of a shared log can do this.
   THALWEG_STATUS_LOCKED = -3,
   // The disk, a queue or an appender's buffer is full. Nothing was stored, and a retry may succeed.
   THALWEG_STATUS_FULL = -4,
@@ -101,6 +108,9 @@ typedef enum {
   // The directory does not own its object store: it is a copy or a restored backup, or another directory
   // has taken the store. Call `thalweg_take_over_store` or `thalweg_give_up_store`.
   THALWEG_STATUS_NOT_OWNER = -14,
+  // The owner of a shared log was killed, has stopped or does not respond. The call may or may not have
+  // taken effect. The log stays open, and later calls go to the next owner.
+  THALWEG_STATUS_OWNER_LOST = -15,
 } ThalwegStatus;
 
 // How serious a message of the engine is. The values are those of syslog.
@@ -232,6 +242,14 @@ typedef struct {
   // If it is an error, `thalweg_error_message` describes it.
   ThalwegStatus status;
 } ThalwegCompletion;
+
+// Receives a named position: the reader has processed everything before `offset`, and `lag` offsets follow.
+// `partition` is null if the position does not hold for this log. The names are valid until it returns.
+typedef void (*ThalwegPositionCallback)(void *context,
+                                        const char *reader,
+                                        const char *partition,
+                                        uint64_t offset,
+                                        uint64_t lag);
 
 // Receives the lost offsets of a partition, from `start` up to but excluding `end`. The name is valid until
 // it returns. It must not throw, jump or close the log.
@@ -525,6 +543,9 @@ void thalweg_record_free(ThalwegRecord *record);
 // reads them all into memory before it returns.
 ThalwegStatus thalweg_last(const ThalwegPartition *partition, size_t count, ThalwegReader **reader);
 
+// Whether another process owns this shared log. Once it is false, it stays so.
+int thalweg_is_guest(const ThalwegLog *log);
+
 // Calls `callback` with the name of each partition, in order.
 ThalwegStatus thalweg_list(const ThalwegLog *log, ThalwegTextCallback callback, void *context);
 
@@ -683,6 +704,16 @@ ThalwegStatus thalweg_reader_until(ThalwegReader *reader, int64_t offset);
 // backward reader returns exactly the records of this time or later. Named readers refuse it.
 ThalwegStatus thalweg_reader_until_time(ThalwegReader *reader, int64_t timestamp_ms);
 
+// Makes a forward reader get records before they are durable, so that it waits for no commit. A crash may
+// lose what it has read. Call it before the first `thalweg_next`. Named readers refuse it.
+//
+// A reader outside the log's processes needs a writer with `THALWEG_SHARE_TAIL`. That wakes it only after a
+// commit, so call `thalweg_try_next` in a loop to be earlier.
+ThalwegStatus thalweg_reader_accepted(ThalwegReader *reader);
+
+// Gets an offset before which all records that the reader has returned are durable. It waits for no commit.
+ThalwegStatus thalweg_reader_durable_end(ThalwegReader *reader, uint64_t *offset);
+
 // Moves a forward reader to the offset `from`, and keeps its end. It goes on after an error.
 ThalwegStatus thalweg_reader_seek(ThalwegReader *reader, int64_t from);
 
@@ -743,6 +774,16 @@ ThalwegStatus thalweg_reader_sync(ThalwegReader *reader);
 
 // Gets a named reader's stored position.
 ThalwegStatus thalweg_reader_stored(ThalwegReader *reader, uint64_t *offset);
+
+// Calls `callback` with each position in the directory `positions`, from any process, and while the readers
+// run. Each survives a power cut by now, so the records before it can be trimmed.
+//
+// # Safety
+// `directory` and `positions` are C strings.
+ThalwegStatus thalweg_positions(const char *directory,
+                                const char *positions,
+                                ThalwegPositionCallback callback,
+                                void *context);
 
 // Gets the next record, whose pointers are valid until the reader's next call. It returns
 // `THALWEG_STATUS_AGAIN` after `timeout_ms`, unless that is negative, and `THALWEG_STATUS_END` at the end.

@@ -45,10 +45,10 @@ fn c_string(text: &str) -> Result<CString, Failure> {
     CString::new(text).map_err(|error| Failure::new(Status::Internal, error))
 }
 
-/// Whether another process owns this shared log. Once it is false, it stays so.
+/// 1 if another process owns this shared log, and otherwise 0. Once it is 0, it stays so.
 #[unsafe(no_mangle)]
-pub extern "C" fn thalweg_is_guest(log: Option<&ThalwegLog>) -> bool {
-    log.is_some_and(|log| log.0.handle.is_guest())
+pub extern "C" fn thalweg_is_guest(log: Option<&ThalwegLog>) -> c_int {
+    log.is_some_and(|log| log.0.handle.is_guest()).into()
 }
 
 /// Calls `callback` with the name of each partition, in order.

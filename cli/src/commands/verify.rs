@@ -56,8 +56,7 @@ pub(crate) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
     Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED_EXIT_CODE) })
 }
 
-const IN_USE_HINT: &str =
-    "only one process at a time can open a data directory: stop the other process, or wait for it to exit";
+const IN_USE_HINT: &str = "stop the other process, or wait for it to exit";
 
 /// Says what can be done about a directory that could not be looked at.
 pub(crate) fn explain(error: InspectError) -> anyhow::Error {

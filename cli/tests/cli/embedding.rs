@@ -231,6 +231,7 @@ fn json_lines_keep_keys_headers_and_timestamps() {
 #[test]
 fn the_commands_join_a_shared_log() {
     let home = Home::new();
+    home.write("config.toml", "");
     let engine = Engine::open(Config::small(home.path("data")).shared()).unwrap();
     home.run("log append p a b c --create").succeeds();
     home.write("lines", "d\ne\n");

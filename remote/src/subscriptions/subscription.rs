@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use thalweg::internal::{Tombstones, storing_position};
-use thalweg::{AppendError, FetchError, FetchOptions, Offset, Partition, ReadFrom, Reader};
+use thalweg::{AppendError, Offset, Partition, ReadFrom, Reader};
 use thalweg_io::fork::Origin;
 
 use super::{CursorStore, LogError, Move, Operation};
@@ -96,10 +96,9 @@ impl Subscription {
 
     async fn readable(&self) -> Result<Range<Offset>, LogError> {
         let Some(marks) = self.partition.watermarks().await else {
-            // A fetch tells a deleted partition from a log that has ended.
-            let failed = self.partition.fetch(Offset(u64::MAX), FetchOptions::default()).await.err();
-            let error = failed.unwrap_or(FetchError::NoSuchPartition(self.partition.id()));
-            return Err(self.partition.named(error).into());
+            // A guest of a shared log has none. In any other log, this says why.
+            let info = self.partition.info().await?;
+            return Ok(info.log_start..info.flushed);
         };
         Ok(marks.log_start()..marks.high_watermark())
     }
