@@ -3,6 +3,7 @@
 //! An idle partition costs its entry in the table, its name, and 72 bytes for each of its runs
 //! in memory. `docs/internals/memory.md` gives the numbers, and a test checks them.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -73,6 +74,15 @@ impl From<&Placed> for TailEntry {
     }
 }
 
+/// The size of `count` consecutive entries of a tail.
+#[derive(Clone, Copy, Debug)]
+struct TailSum {
+    first: WalPosition,
+    last: WalPosition,
+    count: usize,
+    size: Size,
+}
+
 /// One partition.
 #[derive(Debug)]
 pub(crate) struct Partition {
@@ -87,6 +97,8 @@ pub(crate) struct Partition {
     /// Batches in the WAL, or sealed and still in the tail cache; in offset order.
     pub tail: VecDeque<TailEntry>,
     pub tail_times: TailTimes,
+    /// The last sum, so that the next adds only the new batches.
+    tail_sum: Cell<Option<TailSum>>,
     /// The last recorded arrival among the batches that have entered the tail, ms, or 0.
     pub arrival_ms: i64,
     pub highest_arrival: HighestArrival,
@@ -120,6 +132,7 @@ impl Partition {
             log_end: log_start,
             tail: VecDeque::new(),
             tail_times: TailTimes::default(),
+            tail_sum: Cell::new(None),
             arrival_ms: 0,
             highest_arrival: HighestArrival::default(),
             runs: Runs::default(),
@@ -229,11 +242,22 @@ impl Partition {
     }
 
     fn unsealed_size(&self, from: Offset) -> Size {
-        let (from, mut size) = (from.max(self.sealed_end()), Size::default());
-        for entry in self.tail.iter().rev().take_while(|entry| entry.end_offset() > from) {
+        let from = from.max(self.sealed_end());
+        let entries = self.tail.partition_point(|entry| entry.end_offset() <= from)..self.tail.len();
+        let position = |index: usize| self.tail.get(index).map(|entry| entry.position);
+        let (Some(first), Some(last)) = (position(entries.start), self.tail.back()) else {
+            return Size::default();
+        };
+        // No position is used twice, so an earlier sum holds while the tail has both of its ends.
+        let holds =
+            |sum: &TailSum| sum.first == first && position(entries.start + sum.count - 1) == Some(sum.last);
+        let (count, mut size) =
+            self.tail_sum.get().filter(holds).map(|it| (it.count, it.size)).unwrap_or_default();
+        for entry in self.tail.range(entries.start + count..) {
             size.bytes += u64::from(entry.len);
             size.unpacked_bytes += u64::from(entry.unpacked_len);
         }
+        self.tail_sum.set(Some(TailSum { first, last: last.position, count: entries.len(), size }));
         size
     }
 }
@@ -352,5 +376,40 @@ impl Partitions {
         let config = Arc::new(config);
         self.configs.insert(config.clone());
         config
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_size_follows_appends_trims_and_truncations(
+            steps in prop::collection::vec((0..6u8, 1..1000u32), 1..200),
+        ) {
+            let mut partition = Partition::new("p".into(), Arc::default(), Offset(0));
+            for (index, (step, len)) in steps.into_iter().enumerate() {
+                match step {
+                    0 => _ = partition.tail.pop_front(),
+                    1 => _ = partition.tail.pop_back(),
+                    2 | 3 => {
+                        let bytes: u64 = partition.tail.iter().map(|entry| u64::from(entry.len)).sum();
+                        prop_assert_eq!(partition.size().bytes, bytes);
+                    }
+                    _ => partition.tail.push_back(TailEntry {
+                        base_offset: partition.tail.back().map_or(Offset(0), TailEntry::end_offset),
+                        position: WalPosition(index as u64),
+                        max_timestamp_ms: 0,
+                        spread: Spread::UNKNOWN,
+                        span: 1,
+                        len,
+                        unpacked_len: len,
+                    }),
+                }
+            }
+        }
     }
 }
