@@ -22,6 +22,9 @@ use crate::raft_rs::members::{CHANGE_BYTES_MAX, FOUNDED_AT, decode_change, decod
 use crate::raft_rs::store::Store;
 use crate::{Application, Entry, EntryType, Error, HardState, Result, Snapshot, Storage};
 
+/// A read is given up if no leader has confirmed it within so many election timeouts.
+const READ_ELECTIONS_MAX: usize = 30;
+
 /// The settings of a [`Node`].
 #[derive(Clone)]
 #[non_exhaustive]
@@ -126,7 +129,9 @@ pub struct Node<A> {
     last_request: RequestId,
     /// The snapshot that raft-rs has accepted, until the next `ready` installs it.
     received: Option<Snapshot>,
-    /// Reads, and the index that each waits for.
+    /// The reads that have no index yet, and the ticks left for each.
+    unconfirmed: Vec<(usize, RequestId)>,
+    /// The other reads, and the index that each waits for.
     reads: Vec<(u64, RequestId)>,
     /// The ticks left for each follower that was sent a snapshot.
     snapshots_sent: BTreeMap<u64, u64>,
@@ -172,6 +177,7 @@ impl<A: Application> Node<A> {
             config,
             last_request,
             received: None,
+            unconfirmed: Vec::new(),
             reads,
             snapshots_sent,
             followers: Followers::default(),
@@ -251,6 +257,7 @@ impl<A: Application> Node<A> {
         self.leader().ok_or_else(|| refused(raft::Error::ProposalDropped))?;
         let (id, context) = self.next_request();
         self.raw.read_index(context);
+        self.unconfirmed.push((READ_ELECTIONS_MAX * self.config.raft.election_tick, id));
         Ok(id)
     }
 
@@ -291,6 +298,7 @@ impl<A: Application> Node<A> {
     /// Advances its clock, which counts heartbeats and election timeouts.
     pub fn tick(&mut self) {
         self.raw.tick();
+        self.repeat_reads();
         let caught_up = self.applied_index().saturating_sub(self.config.entries_kept);
         let timeouts = (self.config.raft.election_tick as u64, self.config.snapshot_timeout_ticks);
         self.followers.tick(self.raw.raft.prs(), caught_up, timeouts);
@@ -300,6 +308,17 @@ impl<A: Application> Node<A> {
             {
                 self.raw.report_snapshot(peer, SnapshotStatus::Failure);
             }
+        }
+    }
+
+    /// Asks for an index again, because raft-rs drops reads until a new leader has committed an entry. The id
+    /// is new: late responses to the heartbeats of an old one could confirm a deposed leader's later reads.
+    fn repeat_reads(&mut self) {
+        self.unconfirmed.iter_mut().for_each(|(ticks, _)| *ticks -= 1);
+        self.unconfirmed.retain(|(ticks, _)| *ticks > 0);
+        if !self.unconfirmed.is_empty() {
+            let (_, context) = self.next_request();
+            self.raw.read_index(context);
         }
     }
 
@@ -399,7 +418,10 @@ impl<A: Application> Node<A> {
         self.send(messages, transport);
         self.apply(committed, events)?;
         for read in reads {
-            self.reads.extend(self.own_request(&read.request_ctx).map(|id| (read.index, id)));
+            // The index also holds for the reads that began earlier.
+            let Some(last) = self.own_request(&read.request_ctx) else { continue };
+            let count = self.unconfirmed.partition_point(|(_, id)| *id <= last);
+            self.reads.extend(self.unconfirmed.drain(..count).map(|(_, id)| (read.index, id)));
         }
         self.raw.advance_apply();
         Ok(())

@@ -58,6 +58,22 @@ fn run(nodes: &mut [Node<MemoryMachine>], ticks: u32) -> (Vec<Event>, Vec<Vec<u8
 }
 
 #[test]
+fn a_read_ends_once_even_if_its_leader_has_committed_nothing_yet() {
+    for reader in [0, 1] {
+        let mut nodes = [1, 2, 3].map(|id| new_node(id, &[1, 2, 3]));
+        while nodes[reader].leader().is_none() {
+            run(&mut nodes, 1);
+        }
+        let (read, mut events) = (nodes[reader].read().unwrap(), Vec::new());
+        for _ in 0..9 {
+            events.extend(run(&mut nodes, 1).0);
+            nodes[1].tick();
+        }
+        assert_eq!(events, [Event::Readable(read)]);
+    }
+}
+
+#[test]
 fn a_node_proposes_reads_changes_its_members_and_restarts() {
     let mut nodes = [new_node(1, &[1, 2]), new_node(2, &[1, 2]), new_node(3, &[1, 2])];
     assert!(matches!(nodes[0].propose("early"), Err(Error::Refused(_))));
