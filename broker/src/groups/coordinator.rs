@@ -14,31 +14,29 @@ use super::table::{Groups, Shared};
 use crate::metadata::{Change, CommitError, Found, Journal, JournalError};
 use crate::topology::partition_of;
 
-#[derive(Clone)]
-pub(super) enum Partition {
-    Elsewhere,
-    Loading,
-    Loaded(Journal),
-}
-
-impl Partition {
-    /// Where a group is written, if this broker coordinates it.
-    pub(super) fn of<'a>(all: &'a [Partition], group: &str) -> Result<&'a Journal, ResponseError> {
-        match &all[partition_of(group) % all.len()] {
-            Partition::Loaded(journal) if !journal.is_deposed() => Ok(journal),
-            Partition::Loading => Err(ResponseError::CoordinatorLoadInProgress),
-            _ => Err(ResponseError::NotCoordinator),
-        }
-    }
-}
-
 impl Shared {
-    pub(super) fn partitions(&self) -> RwLockReadGuard<'_, Vec<Partition>> {
+    pub(super) fn partitions(&self) -> RwLockReadGuard<'_, Vec<Option<Journal>>> {
         unpoisoned(self.partitions.read())
     }
 
+    /// Where a group is written, if this broker coordinates it.
+    pub(super) fn journal_among<'a>(
+        &self,
+        all: &'a [Option<Journal>],
+        group: &str,
+    ) -> Result<&'a Journal, ResponseError> {
+        self.served(all, partition_of(group) % all.len())
+    }
+
+    fn served<'a>(&self, all: &'a [Option<Journal>], index: usize) -> Result<&'a Journal, ResponseError> {
+        all[index]
+            .as_ref()
+            .filter(|it| !it.is_deposed())
+            .ok_or_else(|| self.topology.coordinator_error(index))
+    }
+
     pub(super) fn check_coordinator(&self, group: &str) -> Result<(), ResponseError> {
-        Partition::of(&self.partitions(), group).map(drop)
+        self.journal_among(&self.partitions(), group).map(drop)
     }
 
     /// What a member is told whose request was dropped while it waited: the group has moved, or the broker is
@@ -51,17 +49,19 @@ impl Shared {
     }
 
     pub(super) fn journal(&self, group: &str) -> Result<Journal, ResponseError> {
-        Partition::of(&self.partitions(), group).cloned()
+        self.journal_among(&self.partitions(), group).cloned()
     }
 
     /// The topic id that a group's offsets are stored with, if any.
     pub(super) fn id_to_store(&self, group: &str, topic: &str) -> Option<Uuid> {
-        let is_replicated = Partition::of(&self.partitions(), group).ok()?.is_replicated();
+        let is_replicated = self.journal_among(&self.partitions(), group).ok()?.is_replicated();
         is_replicated.then(|| self.topics().find(topic))?.map(|(id, _)| id)
     }
 
     pub(super) fn is_loading(&self) -> bool {
-        self.partitions().iter().any(|partition| matches!(partition, Partition::Loading))
+        let all = self.partitions();
+        (0..all.len())
+            .any(|index| matches!(self.served(&all, index), Err(ResponseError::CoordinatorLoadInProgress)))
     }
 }
 
@@ -112,16 +112,15 @@ impl Groups {
                 return Ok(());
             }
             unpoisoned(shared.table.write()).extend(loaded.clone());
-            partitions[index] = Partition::Loaded(journal);
+            partitions[index] = Some(journal);
         }
         loaded.values().for_each(|entry| shared.settle(entry, |_, _| ()));
         Ok(())
     }
 
     /// Forgets the groups of a partition. Members that wait are told to look for their coordinator.
-    pub(crate) fn unload(&self, index: usize, will_load: bool) {
-        let state = if will_load { Partition::Loading } else { Partition::Elsewhere };
-        unpoisoned(self.shared.partitions.write())[index] = state;
+    pub(crate) fn unload(&self, index: usize) {
+        unpoisoned(self.shared.partitions.write())[index] = None;
         for entry in self.shared.all().iter().filter(|entry| partition_of(&entry.id) == index) {
             self.shared.settle(entry, |kept, now_ms| kept.group.kill(now_ms));
         }

@@ -11,7 +11,6 @@ use tracing::warn;
 
 use super::alarms::{Alarms, Clock, ring};
 use super::consumer::{NoTopics, Topics};
-use super::coordinator::Partition;
 use super::entry::{Entry, Forget, Kept, Write};
 use super::group::Group;
 use super::memory::Halves;
@@ -20,7 +19,9 @@ use super::summary::Monitored;
 use super::sweep::sweep;
 use crate::config::ConsumerGroupsConfig;
 use crate::config::GroupsConfig;
+use crate::metadata::Journal;
 use crate::producers::Fences;
+use crate::topology::Topology;
 
 /// Longest group id, bytes. Kafka has no bound of its own; people's ids have a few dozen.
 const ID_BYTES_MAX: usize = 1024;
@@ -40,8 +41,9 @@ pub(super) struct Shared {
     consumer_config: RwLock<ConsumerGroupsConfig>,
     topics: OnceLock<Box<dyn Topics>>,
     pub(super) resolvers: Arc<Semaphore>,
-    /// One on a single broker. Its lock is taken before that of the table.
-    pub(super) partitions: RwLock<Vec<Partition>>,
+    /// None unless it is loaded, and one on a single broker. Its lock is taken before that of the table.
+    pub(super) partitions: RwLock<Vec<Option<Journal>>>,
+    pub(super) topology: Arc<dyn Topology>,
     pub(super) clock: Clock,
     pub(super) alarms: Alarms,
     pub(super) memory: Halves,
@@ -69,6 +71,7 @@ impl Groups {
     pub(crate) fn with_partitions(
         config: GroupsConfig,
         count: usize,
+        topology: Arc<dyn Topology>,
         clock: Option<thalweg::detail::Clock>,
     ) -> Groups {
         let shared = Arc::new(Shared {
@@ -76,7 +79,8 @@ impl Groups {
             consumer_config: RwLock::default(),
             topics: OnceLock::new(),
             resolvers: Arc::new(Semaphore::new(RESOLVERS)),
-            partitions: RwLock::new(vec![Partition::Elsewhere; count]),
+            partitions: RwLock::new(vec![None; count]),
+            topology,
             clock: Clock::new(clock),
             alarms: Alarms::default(),
             memory: Halves::new(config.bytes_max),
@@ -186,7 +190,7 @@ impl Shared {
         }
         // Held to the end, so that no group is added to a partition that is being unloaded.
         let partitions = self.partitions();
-        Partition::of(&partitions, id)?;
+        self.journal_among(&partitions, id)?;
         let mut table = unpoisoned(self.table.write());
         if !table.contains_key(id) && table.len() >= self.config().groups_max as usize {
             warn!(

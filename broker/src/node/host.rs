@@ -255,8 +255,8 @@ impl Host for BrokerHost {
             };
             if key.topic == GROUPS {
                 self.broker.topics.replace_offsets_partition(partition(leadership.clone()));
-                self.broker.groups.unload(key.index as usize, leadership.is_some());
-                self.broker.transactions.unload(key.index as usize, leadership.is_some());
+                self.broker.groups.unload(key.index as usize);
+                self.broker.transactions.unload(key.index as usize);
                 leadership.into_iter().for_each(|it| drop(tokio::spawn(self.clone().coordinate(key, it))));
             } else if key != METADATA {
                 by_topic.entry(Uuid::from_u128(key.topic)).or_default().push(partition(leadership));

@@ -54,7 +54,8 @@ impl Parts {
         producers.room.configure(&config.limits);
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
         topics.room.configure(&config, topics.partition_count());
-        let groups = Groups::with_partitions(config.groups, group_partitions, Some(log.clock()));
+        let groups =
+            Groups::with_partitions(config.groups, group_partitions, topology.clone(), Some(log.clock()));
         groups.use_topics(Box::new(topics.registry.clone()));
         let producer_ids = ProducerIds::open(metadata.clone(), found)?;
         let services = Services {

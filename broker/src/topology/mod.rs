@@ -9,6 +9,7 @@ mod single;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use kafka_protocol::ResponseError;
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{Assignment, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
@@ -128,5 +129,15 @@ pub(crate) trait Topology: Send + Sync {
     /// The coordinator of a group or a transactional id.
     fn coordinator(&self, id: &str) -> Option<NodeId> {
         Some(self.leaders(&[coordinator_key(id)]).pop()??.node)
+    }
+
+    /// The error for a group partition that this broker does not serve. It agrees with FindCoordinator,
+    /// because some clients give up if the broker that they were sent to denies being the coordinator.
+    fn coordinator_error(&self, index: usize) -> ResponseError {
+        let leader = self.leaders(&[PartitionKey::new(GROUPS, index as u32)]).pop().flatten();
+        match leader.is_some_and(|it| it.node == self.id()) && !self.is_isolated() {
+            true => ResponseError::CoordinatorLoadInProgress,
+            false => ResponseError::NotCoordinator,
+        }
     }
 }

@@ -49,8 +49,8 @@ pub(crate) struct Services {
 /// The transaction coordinator of a broker.
 pub(crate) struct Transactions {
     config: Mutex<TransactionsConfig>,
-    /// One on a single broker.
-    partitions: Mutex<Vec<Result<Arc<Partition>, ResponseError>>>,
+    /// None unless it is loaded, and one on a single broker.
+    partitions: Mutex<Vec<Option<Arc<Partition>>>>,
     pub(super) services: Services,
     is_in_use: AtomicBool,
     /// Each decision to commit holds this for reading, so that a backup can pause them.
@@ -112,7 +112,7 @@ impl Transactions {
         let is_in_use = !services.metadata.adopt(found, &[IN_USE]).is_empty();
         let transactions = Arc::new(Transactions {
             config: Mutex::default(),
-            partitions: Mutex::new(vec![Err(ResponseError::NotCoordinator); partitions]),
+            partitions: Mutex::new(vec![None; partitions]),
             services,
             is_in_use: is_in_use.into(),
             commits: Arc::default(),
@@ -156,33 +156,33 @@ impl Transactions {
         }
         let mut partitions = lock(&self.partitions);
         if !partition.journal.has_ended() {
-            partitions[index] = Ok(Arc::new(partition));
+            partitions[index] = Some(Arc::new(partition));
         }
         Ok(())
     }
 
-    pub(crate) fn unload(&self, index: usize, will_load: bool) {
-        let error =
-            if will_load { ResponseError::CoordinatorLoadInProgress } else { ResponseError::NotCoordinator };
-        if let Ok(partition) = std::mem::replace(&mut lock(&self.partitions)[index], Err(error)) {
+    pub(crate) fn unload(&self, index: usize) {
+        if let Some(partition) = lock(&self.partitions)[index].take() {
             partition.is_unloaded.store(true, Ordering::Relaxed);
         }
     }
 
     /// Ends the tasks that write markers. The next start repeats their work.
     pub(crate) fn close(&self) {
-        (0..self.partitions().len()).for_each(|index| self.unload(index, false));
+        (0..self.partitions().len()).for_each(|index| self.unload(index));
     }
 
     pub(crate) fn partitions(&self) -> Vec<Result<Arc<Partition>, ResponseError>> {
-        lock(&self.partitions).clone()
+        let all = lock(&self.partitions).clone().into_iter().enumerate();
+        all.map(|(index, it)| it.ok_or_else(|| self.services.topology.coordinator_error(index))).collect()
     }
 
     /// The partition of an id, if this broker coordinates it.
     pub(crate) fn partition(&self, id: &str) -> Result<Arc<Partition>, ResponseError> {
         let partitions = lock(&self.partitions);
-        let partition = partitions[partition_of(id) % partitions.len()].clone()?;
-        if partition.journal.is_deposed() { Err(ResponseError::NotCoordinator) } else { Ok(partition) }
+        let index = partition_of(id) % partitions.len();
+        let served = partitions[index].clone().filter(|it| !it.journal.is_deposed());
+        served.ok_or_else(|| self.services.topology.coordinator_error(index))
     }
 }
 

@@ -73,7 +73,7 @@ impl World {
         let engine = Engine::open(config).unwrap();
         let (journal, mut found) = Journal::open(&engine).unwrap();
         let config = GroupsConfig { initial_rebalance_delay_ms: 0, ..GroupsConfig::default() };
-        let groups = Groups::with_partitions(config, 1, None);
+        let groups = Groups::with_partitions(config, 1, Arc::new(crate::topology::Single(1)), None);
         groups.load(0, journal, &mut found).unwrap();
         assert_eq!(found.left(), None);
         let session = Session {
