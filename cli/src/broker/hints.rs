@@ -146,7 +146,9 @@ pub(super) fn refused(code: ResponseError) -> Option<&'static str> {
         ResponseError::SecurityDisabled => {
             "set `security.authorization = true` in the broker's configuration"
         }
-        ResponseError::UnknownTopicOrPartition => "`thalweg topic list` shows the existing topics",
+        ResponseError::UnknownTopicOrPartition => {
+            "`thalweg topic list` shows the existing topics, and `thalweg topic create` adds one"
+        }
         ResponseError::CoordinatorNotAvailable | ResponseError::LeaderNotAvailable => {
             "`thalweg cluster status` shows the nodes that are down and the partitions that are offline"
         }

@@ -75,6 +75,7 @@ fn consume_starts_and_ends_where_it_is_told_and_trim_moves_the_start() {
     broker.run("topic consume t --from 11").fails(1, &["offset 11 is out of range", "0..10"]);
     broker.run("topic consume t -p 2").fails(1, &["no partition 2"]);
     broker.run("topic consume missing").fails(1, &["\"missing\"", "thalweg topic list"]);
+    broker.run("topic produce missing hello").fails(1, &["\"missing\"", "thalweg topic create"]);
 
     broker.run("topic trim t --before 4 --yes").fails(1, &["not trimmed", "partition 1", "--partition"]);
     broker.run("topic trim t -p 0 --before 4").fails(1, &["4 offsets", "--yes"]);
