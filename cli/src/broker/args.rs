@@ -200,11 +200,11 @@ impl BrokerArgs {
             ensure!(!file.is_sasl && file.user.is_none(), "the client configuration asks for {lacking}");
         }
         let Some(user) = self.user.as_ref().or(file.user.as_ref()) else {
-            ensure!(
-                !file.is_sasl,
-                "the client configuration asks for SASL: give --user or --token-file; Kerberos, which kcat \
-                 uses by default, is not supported"
-            );
+            let remedy = match self.sasl.or(file.sasl) {
+                Some(_) => "set sasl.username, or give --user",
+                None => "give --user or --token-file; Kerberos, which kcat uses by default, is not supported",
+            };
+            ensure!(!file.is_sasl, "the client configuration asks for SASL: {remedy}");
             return Ok(None);
         };
         let mechanism = match self.sasl.or(file.sasl).unwrap_or(Sasl::Scram512) {

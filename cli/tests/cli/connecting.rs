@@ -86,9 +86,12 @@ fn a_feature_of_kcat_that_the_commands_lack_is_named_if_it_applies() {
     };
     run("sasl.mechanism=GSSAPI").succeeds();
     run("sasl.mechanism=GSSAPI sasl.username=a security.protocol=plaintext").succeeds();
-    for (mechanism, feature) in
-        [("GSSAPI", "Kerberos"), ("OAUTHBEARER", "fetch or make a token"), ("", "Kerberos")]
-    {
+    for (mechanism, feature) in [
+        ("GSSAPI", "Kerberos"),
+        ("OAUTHBEARER", "fetch or make a token"),
+        ("", "Kerberos"),
+        ("PLAIN", "set sasl.username"),
+    ] {
         run(&format!("security.protocol=sasl_plaintext sasl.mechanism={mechanism}")).fails(1, &[feature]);
     }
     assert!(run("ssl.crl.location=a.crl").stderr.contains("revocation lists are not supported"));
