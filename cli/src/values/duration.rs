@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use humantime::DurationError;
 use jiff::{Span, SpanRelativeTo};
 
 use crate::values::number::{self, TOO_LARGE};
@@ -16,15 +17,25 @@ pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     refuse_ambiguous(text)?;
-    let parsed = if is_iso_8601(text) {
-        let span = text.parse::<Span>();
-        let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
-        signed.and_then(Duration::try_from).map_err(|error| error.to_string())
-    } else {
-        humantime::parse_duration(&text.replace('_', "").to_lowercase()).map_err(|error| error.to_string())
-    };
-    parsed
-        .map_err(|cause| format!("expected a duration, such as 500ms, 60s, 12h or 7d, not {text:?}: {cause}"))
+    let refusal =
+        |cause: &str| format!("expected a duration, such as 500ms, 60s, 12h or 7d, not {text:?}{cause}");
+    if is_iso_8601(text) {
+        let span = text.parse::<Span>().map_err(|_| refusal(""))?;
+        if span.get_months() != 0 || span.get_years() != 0 {
+            return Err(refusal(": months and years have no fixed length in ISO 8601"));
+        }
+        return span
+            .to_duration(SpanRelativeTo::days_are_24_hours())
+            .and_then(Duration::try_from)
+            .map_err(|_| refusal(""));
+    }
+    humantime::parse_duration(&text.replace('_', "").to_lowercase()).map_err(|error| match error {
+        // The library reports this for a fraction that it cannot represent, too.
+        DurationError::NumberOverflow if text.contains('.') => {
+            refusal(": write it in a smaller unit, without a fraction")
+        }
+        error => refusal(&format!(": {error}")),
+    })
 }
 
 fn is_iso_8601(text: &str) -> bool {
@@ -105,7 +116,8 @@ mod tests {
             ("1 30min", "give each number a unit"),
             ("1,5h", "comma"),
             ("PT1,500S", "comma"),
-            ("P1M", "month"),
+            ("P1M", "months and years have no fixed length"),
+            ("1.333h", "without a fraction"),
             ("-1d", "expected a duration"),
             ("500us", "smallest value above 0 is 1ms"),
             ("64MiB", "expected a duration"),

@@ -1,4 +1,4 @@
-//! Points in time: milliseconds since 1970, `@SECONDS`, RFC 3339, and what `date`, git and psql print.
+//! Points in time: milliseconds since 1970, `@SECONDS`, RFC 3339, and what common tools print.
 
 use std::ops::Range;
 use std::sync::{LazyLock, Once};
@@ -19,7 +19,7 @@ pub(crate) const PLAUSIBLE_SECONDS: Range<i64> = 100_000_000..10_000_000_000;
 /// The end of the year 9999. A larger number is not in seconds.
 const LAST_SECOND: i64 = 253_402_300_799;
 /// The formats besides ISO 8601. In them, `%Q` takes a zone such as `CEST` or `+0200`.
-const FORMATS: [&str; 16] = [
+const FORMATS: [&str; 27] = [
     "%a %b %d %T %Q %Y",            // date
     "%a %d %b %T %Q %Y",            // date, in English locales
     "%a %d %b %Y %T %Q",            // the same
@@ -36,6 +36,17 @@ const FORMATS: [&str; 16] = [
     "%F %R %Q",                     // the same without seconds
     "%F %T%.f %:z",                 // the same with a colon in the offset
     "%d.%m.%Y %T%.f %Q",            // psql's style German
+    "%a %F %T%.f %Q",               // systemctl, journalctl
+    "%d %b %Y %T %Q",               // mail headers
+    "%F %T,%f %Q",                  // Java's and Python's logs
+    "%F %T%.f",                     // by hand, perhaps without leading zeros
+    "%F %R",                        // the same
+    "%F",                           // the same
+    "%F %Q",                        // the same
+    "%F %I:%M %p",                  // the same
+    "%F %I:%M %p %Q",               // the same
+    "%F %I:%M:%S %p",               // the same
+    "%F %I:%M:%S %p %Q",            // the same
 ];
 const EXPECTED: &str = "expected a time, such as 2026-05-17T08:30:00Z, the output of `date`, \"2h ago\", \
                         @SECONDS, or milliseconds since 1970";
@@ -116,24 +127,28 @@ fn seconds_since_1970(text: &str) -> Option<i64> {
 
 /// Parses a date and a time of day, with the offset from UTC if the text has a zone.
 fn wall_clock(text: &str, local: &TimeZone) -> Result<(DateTime, Option<Offset>), String> {
+    // Where the year comes first, the month follows it.
+    if text.get(4..5) == Some("/") && text.bytes().take(4).all(|it| it.is_ascii_digit()) {
+        return wall_clock(&text.replacen('/', "-", 2), local);
+    }
     let cause = match Pieces::parse(text) {
         Ok(iso) if iso.offset().is_some() || iso.time_zone_annotation().is_none() => {
             return Ok((iso.date().to_datetime(iso.time().unwrap_or_default()), iso.to_numeric_offset()));
         }
-        Ok(_) => ": a zone in brackets needs an offset before it".to_owned(),
-        Err(_) if text.contains('/') => {
-            ": with slashes, the order of day, month and year is ambiguous".to_owned()
-        }
-        Err(error) if text.starts_with(char::is_numeric) => format!(": {error}"),
-        Err(_) => String::new(),
+        Ok(_) => ": a zone in brackets needs an offset before it",
+        Err(_) if text.contains('/') => ": with slashes, the order of day, month and year is ambiguous",
+        Err(_) => "",
     };
     // Where a zone has no abbreviation, `date` prints `+03`, but `%Q` needs the minutes.
     let hours = text.split(' ').find(|word| word.len() == 3 && word.starts_with(['+', '-']));
     let text =
         hours.map_or(text.to_owned(), |hours| text.replace(&format!(" {hours}"), &format!(" {hours}00")));
     let mut matches = FORMATS.iter().filter_map(|format| strtime::parse(format, &text).ok());
-    // `%Y` also takes two digits, which may be a day.
-    let parsed = matches.find(|it| it.year() >= Some(1900)).ok_or_else(|| format!("{EXPECTED}{cause}"))?;
+    // `%Y` also takes two digits, which may be a day, and `%Q` takes any word.
+    let is_meridiem = |zone: &str| ["AM", "PM"].iter().any(|it| it.eq_ignore_ascii_case(zone));
+    let parsed = matches
+        .find(|it| it.year() >= Some(1900) && !it.iana_time_zone().is_some_and(is_meridiem))
+        .ok_or_else(|| format!("{EXPECTED}{cause}"))?;
     let at = parsed.to_datetime().map_err(|error| error.to_string())?;
     let named = parsed.iana_time_zone().map(|name| zone::offset(name, at, local)).transpose()?;
     Ok((at, named.or(parsed.offset())))
@@ -218,6 +233,14 @@ mod tests {
             "Sat May 17 08:30:00 2025",
             "Sat May 17 10:30:00.00 2025 CEST",
             "2025-05-17T10:30:00+02:00[Europe/Berlin]",
+            "Sat 2025-05-17 10:30:00 CEST",
+            "Sat 2025-05-17 11:30:00 +03",
+            "17 May 2025 08:30:00 +0000",
+            "2025-05-17 10:30:00,000 +0200",
+            "2025/05/17 08:30:00",
+            "2025-05-17 8:30:00",
+            "2025-05-17 8:30 AM",
+            "2025-05-17 5:30:00 pm JST",
         ] {
             assert_eq!(read(text), Ok(MS), "{text}");
         }
@@ -235,6 +258,7 @@ mod tests {
             others.map(read),
             [-5, 2000, midnight, MS + 250, MS + 250, MS - 7_200_000, MS / 1000].map(Ok)
         );
+        assert_eq!(read("2025-05-17 UTC"), Ok(midnight));
         assert_eq!(read("9999-12-31T23:59:59.999Z"), Ok(253_402_300_799_999));
         assert_eq!(read("2016-12-31T23:59:60Z"), read("2016-12-31T23:59:59Z"));
     }
@@ -257,7 +281,7 @@ mod tests {
             ("60s", "\"2h ago\""),
             ("@-1.5", "expected a time"),
             ("2025-02-30", "day"),
-            ("2025-05-17 13:00 PM", "\"PM\" is ambiguous or unknown"),
+            ("2025-05-17 13:00 PM", "expected a time"),
             ("Sat May 17 02:30:00 CST 2025", "\"CST\" is ambiguous"),
             ("Sun May 17 08:30:00 UTC 2025", "weekday"),
             ("2025-05-17T10:30:00[Europe/Berlin]", "needs an offset"),
