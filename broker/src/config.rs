@@ -308,7 +308,7 @@ pub struct GroupsConfig {
     /// The longest metadata string of a committed offset, counted in characters as Kafka does.
     pub offset_metadata_bytes_max: u32,
     /// How long a group keeps its offsets once it is empty, or those of a topic that it no longer reads.
-    /// `auto` is the value that was last stated, or else 7 days.
+    /// A forwarder's position does not expire. `auto` is the value that was last stated, or else 7 days.
     #[serde(with = "auto")]
     pub offsets_retention_ms: u64,
 }

@@ -8,6 +8,7 @@ use thalweg::detail::Clock;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::lag::is_forwarder;
 use super::memory::{Memory, Share};
 
 /// Memory that a committed offset takes beside its text, bytes, about.
@@ -138,7 +139,8 @@ impl Offsets {
 
     /// Partitions whose offsets have been kept long enough. `idle_since_ms` is when the last member left, for
     /// a group that had some: until then nothing got old. They expire by `now_ms`, and `latest_ms` is the
-    /// latest time that it may be.
+    /// latest time that it may be. A forwarder's position lasts as long as its topic: without it, the
+    /// forwarder could only skip or repeat records.
     pub(super) fn expired(
         &self,
         (now_ms, latest_ms): (u64, u64),
@@ -155,7 +157,7 @@ impl Offsets {
             expires_ms.unwrap_or(since_ms.saturating_add(retention_ms)) <= now_ms
         };
         let all = self.topics.iter().flat_map(|(topic, all)| all.iter().map(move |each| (topic, each)));
-        let old = all.filter(|(_, (_, committed))| old(committed));
+        let old = all.filter(|(_, (_, it))| old(it) && !is_forwarder([it.metadata.as_str()]));
         old.map(|(topic, (partition, _))| (topic.clone(), *partition)).collect()
     }
 }
@@ -197,6 +199,16 @@ mod tests {
         assert_eq!(offsets.expired((1100, 1100), 1000, Some(200)), [("b".into(), 2)]);
         assert_eq!(offsets.expired((1300, 1300), 1000, Some(200)).len(), 3);
     }
+
+    #[test]
+    fn a_forwarders_position_never_expires() {
+        let mut offsets = Offsets::new(&Memory::new(u64::MAX));
+        let metadata = r#"{"log":"ab","partition":3,"next":1,"last":null}"#.to_owned();
+        offsets.insert(("a".into(), 0), Committed { metadata, ..committed_at(100) });
+        offsets.insert(("a".into(), 1), Committed { metadata: "other".into(), ..committed_at(100) });
+        assert_eq!(offsets.expired((u64::MAX, u64::MAX), 1000, None), [("a".into(), 1)]);
+    }
+
     #[test]
     fn offsets_take_what_was_said_they_would_and_give_it_back() {
         let mut offsets = Offsets::new(&Memory::new(u64::MAX));

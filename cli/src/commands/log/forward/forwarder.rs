@@ -24,7 +24,7 @@ use crate::terminal::output::remark;
 
 /// How often an idle route checks that the topic still has its records.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// An idle route commits its position this often, because a broker lets old commits expire.
+/// An idle route commits its position this often, because Kafka lets old commits expire.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 /// How often a standby looks at the position.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
