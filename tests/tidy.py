@@ -38,7 +38,7 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "re2", "space",
     "session", "batch", "protocol", "settings", "config", "metrics", "producers", "log_format",
-    "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
+    "refusal", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition", "transport",
     "fetch_sessions", "groups", "catalog", "spreading", "transactions", "backups", "services", "requests", "server",
     "admin", "recovery", "node",
 ]

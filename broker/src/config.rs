@@ -222,8 +222,8 @@ pub struct LimitsConfig {
     /// The largest Fetch response, whatever the client asks for. A larger first batch is still sent.
     pub fetch_bytes_max: u32,
     /// The memory for all unsent responses. Three quarters are for fetched records, and the rest for other
-    /// responses over 64 KiB. Fetched batches over 2 MiB may take as much again. `auto` is 512 MiB, or less
-    /// under a memory limit.
+    /// responses over 64 KiB. Without a memory limit, fetched batches over 2 MiB may take as much again.
+    /// `auto` is 512 MiB, or less under a memory limit.
     #[serde(with = "auto")]
     pub responses_bytes_max: u64,
     /// The most partitions of all topics together, in a cluster too. More are refused, but existing ones are

@@ -24,12 +24,13 @@
 //! | `spreading` | Gives librdkafka producers more connections. |
 //! | `catalog` | Keeps the topics, and opens their partitions. |
 //! | `groups`, `fetch_sessions` | Coordinate consumer groups, and remember what consumers fetch. |
+//! | `transport` | Holds requests and responses, and reserves their memory. |
 //! | `partition` | Serves produce, fetch and offsets, whatever commits the records. |
 //! | `tiering`, `topology` | Start tiered storage, and know which broker leads what. |
 //! | `quotas`, `client`, `security` | Hold the quotas, the CLI's Kafka client, and users and ACLs. |
 //! | `metadata` | Executes commands on the metadata log. |
 //! | `log_format` | Tells the engine how to read and expire topics. |
-//! | `transport`, `settings`, `producers`, `metrics`, `config`, `protocol`, `batch` | Store nothing. |
+//! | `settings`, `producers`, `metrics`, `config`, `protocol`, `batch` | Store nothing. |
 //!
 //! # What deletes data
 //!

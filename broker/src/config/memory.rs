@@ -97,7 +97,7 @@ impl Shares {
         self.0.share(64 * MIB, 2, usual as u64) as usize
     }
 
-    /// Whether there is no room for each connection to hold a batch or large socket buffers of its own.
+    /// Whether there is no room for each connection to have large socket buffers.
     pub(crate) fn is_tight(self) -> bool {
         self.0.0 < 1024 * MIB
     }

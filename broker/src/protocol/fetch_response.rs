@@ -4,6 +4,7 @@
 //! it was given, its own length, and the leader epoch. Its checksum covers none of them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::ApiKey;
@@ -66,6 +67,21 @@ pub struct StoredBatch {
     pub bytes: Bytes,
 }
 
+impl StoredBatch {
+    /// Its bytes as they are sent.
+    pub(crate) fn pieces(&self) -> [Bytes; 2] {
+        [Bytes::copy_from_slice(&self.replaced()), self.bytes.slice(REPLACED_BYTES..)]
+    }
+
+    fn replaced(&self) -> [u8; REPLACED_BYTES] {
+        let mut start = [0; REPLACED_BYTES];
+        start[..8].copy_from_slice(&self.base_offset.to_be_bytes());
+        start[8..12].copy_from_slice(&self.bytes[8..12]); // its length from here on
+        start[12..].copy_from_slice(&self.leader_epoch.to_be_bytes());
+        start
+    }
+}
+
 /// What only few partitions of a response have.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchExtra {
@@ -111,18 +127,21 @@ pub fn encode_fetch(
     answer: &FetchAnswer,
 ) -> Result<Vec<Bytes>, EncodeError> {
     encode_fetch_with_extras(correlation_id, version, answer, &FetchExtras::new(), &NewLeaders::default())
+        .map(|(pieces, _)| pieces)
 }
 
-/// As [`encode_fetch`], with aborted transactions, preferred replicas and new leaders.
+/// As [`encode_fetch`], with aborted transactions, preferred replicas and new leaders. Also returns where the
+/// frame has the batches of each partition that has any.
 pub(crate) fn encode_fetch_with_extras(
     correlation_id: i32,
     version: i16,
     answer: &FetchAnswer,
     extras: &FetchExtras,
     leaders: &NewLeaders,
-) -> Result<Vec<Bytes>, EncodeError> {
+) -> Result<(Vec<Bytes>, Vec<Range<usize>>), EncodeError> {
     let own = Layout::new(ApiKey::Fetch, version, correlation_id, answer.framing_bytes());
-    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, extras, leaders, position: 0 };
+    let (batches, spans) = Default::default();
+    let mut frame = Frame { own, batches, batch_bytes: 0, spans, extras, leaders, position: 0 };
     frame.own.out.put_i32(answer.throttle_ms);
     if version >= 7 {
         frame.own.out.put_i16(answer.error);
@@ -142,6 +161,7 @@ struct Frame<'a> {
     /// Those, and how much of `own` goes before each.
     batches: Vec<(usize, Bytes)>,
     batch_bytes: usize,
+    spans: Vec<Range<usize>>,
     extras: &'a FetchExtras,
     leaders: &'a NewLeaders,
     position: usize,
@@ -181,7 +201,10 @@ impl Frame<'_> {
         if self.own.version >= 11 {
             self.own.out.put_i32(extra.and_then(|extra| extra.preferred_replica).unwrap_or(-1));
         }
-        self.own.count(partition.batches.iter().map(|batch| batch.bytes.len()).sum());
+        let len = partition.batches.iter().map(|batch| batch.bytes.len()).sum();
+        self.own.count(len);
+        let start = self.own.out.len() + self.batch_bytes;
+        self.spans.extend((len > 0).then_some(start..start + len));
         for batch in &partition.batches {
             self.batch(batch)?;
         }
@@ -195,9 +218,7 @@ impl Frame<'_> {
         if len < REPLACED_BYTES {
             return Err(self.own.error(format!("a stored batch of {len} B is shorter than a batch header")));
         }
-        self.own.out.put_i64(batch.base_offset);
-        self.own.out.put_slice(&batch.bytes[8..12]); // its length from here on
-        self.own.out.put_i32(batch.leader_epoch);
+        self.own.out.put_slice(&batch.replaced());
         if len < COPIED_BYTES_MAX {
             self.own.out.put_slice(&batch.bytes[REPLACED_BYTES..]);
         } else {
@@ -207,7 +228,7 @@ impl Frame<'_> {
         Ok(())
     }
 
-    fn finish(self) -> Result<Vec<Bytes>, EncodeError> {
+    fn finish(self) -> Result<(Vec<Bytes>, Vec<Range<usize>>), EncodeError> {
         let own = self.own.finish(self.batch_bytes)?.freeze();
         let mut pieces = Vec::with_capacity(2 * self.batches.len() + 1);
         let mut sent = 0;
@@ -218,6 +239,6 @@ impl Frame<'_> {
         if sent < own.len() {
             pieces.push(own.slice(sent..));
         }
-        Ok(pieces)
+        Ok((pieces, self.spans))
     }
 }

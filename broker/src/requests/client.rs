@@ -25,6 +25,7 @@ use crate::transport::client_memory::Reserved;
 use crate::transport::frame::Frame;
 use crate::transport::pool::Held;
 use crate::transport::queue::{InFlight, Kind, Response, Started, Submitting, ready};
+use crate::transport::unsent::Unsent;
 
 /// The client of one connection.
 pub(crate) struct Client {
@@ -302,7 +303,7 @@ async fn fetch_within_quota(
         request.max_bytes = request.max_bytes.min(allowance.bytes_max());
         paused_until = allowance.pause_first();
     }
-    let fetch::Outcome { answer: mut response, extras, mut memory, paused_until: polls_at } =
+    let fetch::Outcome { answer: mut response, extras, cursors, memory, paused_until: polls_at } =
         match paused_until {
             Some(_) => fetch::throttled(&call, &request, bytes).into(),
             None => fetch::answer(&call, request, bytes, &working).await,
@@ -315,10 +316,15 @@ async fn fetch_within_quota(
     timed.end_with(response.errors());
     let leaders = new_leaders::for_fetch(&call, &response);
     match protocol::encode_fetch_with_extras(correlation_id, call.version, &response, &extras, &leaders) {
-        Ok(pieces) => {
-            memory.extend(working.for_response(response.framing_bytes()));
+        Ok((pieces, spans)) => {
+            let stored = spans
+                .into_iter()
+                .zip(cursors)
+                .map(|(span, (filler, it))| (span.start + filler..span.end, it));
+            let records = Unsent::new(&pieces, stored.filter(|(span, _)| !span.is_empty()).collect(), memory);
+            let working = working.for_response(response.framing_bytes() + records.dropped_bytes());
             let paused_until = paused_until.max(polls_at);
-            Response { pieces, paused_until, fetch_memory: memory, ..Response::default() }
+            Response { pieces, paused_until, working, records, ..Response::default() }
         }
         Err(error) => responses::encoding_failed(&error),
     }

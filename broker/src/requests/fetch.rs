@@ -25,6 +25,7 @@ use crate::partition::Isolation;
 use crate::protocol::{FetchAnswer, FetchExtra, FetchExtras, FetchedPartition, FetchedTopic};
 use crate::requests::Call;
 use crate::transport::pool::{Held, Pool};
+use crate::transport::unsent::Cursor;
 
 /// Largest request, bytes: some 30,000 partitions. It is in memory for as long as it waits for records, and
 /// all requests share `limits.requests_bytes_max`.
@@ -41,7 +42,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct Outcome {
     pub answer: FetchAnswer,
     pub extras: FetchExtras,
-    /// What it holds until it is sent.
+    /// For each partition with batches: the size of its filler, and where its stored batches begin.
+    pub cursors: Vec<(usize, Cursor)>,
+    /// The reservations for the batches.
     pub memory: Vec<Held>,
     /// Until when the connection pauses, in place of the fetch's own wait.
     pub paused_until: Option<std::time::Instant>,
@@ -103,13 +106,13 @@ pub(crate) async fn answer(
         plan.read_available(&mut partitions).await;
     }
     let jobs = partitions.iter_mut().filter_map(|it| it.job.take().map(|job| (it.key.clone(), job)));
-    call.fetch_jobs.save(jobs.collect());
+    call.fetch_jobs.save(jobs.collect(), &call.broker.memory.fetch.store);
     if partitions.iter().any(PartitionFetch::needs_search) {
         Box::pin(find_aborted(&mut partitions, call.broker.memory.shares.reads_at_once(JOBS_MAX))).await;
     }
     let paused_until = paused_until.filter(|_| partitions.iter().all(|it| it.answer.batches.is_empty()));
-    let (answer, extras) = respond(call, &rack, partitions, session.as_deref_mut());
-    Outcome { answer, extras, memory: plan.memory.finish(), paused_until }
+    let outcome = respond(call, &rack, partitions, session.as_deref_mut());
+    Outcome { memory: plan.memory.finish(), paused_until, ..outcome }
 }
 
 /// The empty response for a consumer over its quota. Its session takes the request's changes all the same.
@@ -133,10 +136,11 @@ fn respond(
     rack: &str,
     partitions: Vec<PartitionFetch>,
     mut session: Option<&mut FetchSession>,
-) -> (FetchAnswer, FetchExtras) {
+) -> Outcome {
     let (mut topics, mut extras) = (Vec::<FetchedTopic>::new(), FetchExtras::new());
-    let (mut sent, mut position) = (Load::default(), 0);
+    let (mut sent, mut position, mut cursors) = (Load::default(), 0, Vec::new());
     for mut partition in partitions {
+        let cursor = partition.cursor();
         let (found, has_records) = (partition.finish(), !partition.answer.batches.is_empty());
         if session.as_mut().is_some_and(|session| !session.report(&partition.key, found, has_records)) {
             continue;
@@ -151,6 +155,7 @@ fn respond(
             None => topics.push(FetchedTopic { name, id, partitions: vec![answer] }),
         }
         extras.extend((extra != FetchExtra::default()).then_some((position, extra)));
+        cursors.extend(cursor.filter(|_| has_records));
         position += 1;
         sent += load;
     }
@@ -159,7 +164,7 @@ fn respond(
         session.used_at = Instant::now();
         session.id
     });
-    (FetchAnswer { topics, session_id, ..FetchAnswer::default() }, extras)
+    Outcome { extras, cursors, ..FetchAnswer { topics, session_id, ..FetchAnswer::default() }.into() }
 }
 
 fn look_up(call: &Call, rack: &str, wanted: Vec<Wanted>, isolation: Isolation) -> Vec<PartitionFetch> {

@@ -14,6 +14,7 @@ use crate::partition::{Isolation, OffsetQuery};
 use crate::refusal::duplicates;
 use crate::requests::{Call, parts};
 use crate::security::{Operation, Resource};
+use crate::transport::fetch_memory::ASSURED_BYTES;
 
 pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let mut named = Vec::new();
@@ -93,7 +94,8 @@ async fn find(
     let reads = matches!(query, OffsetQuery::Timestamp(_) | OffsetQuery::MaxTimestamp);
     let _reserved = if reads && memory.shares.is_limited() {
         let batch_bytes = call.broker.topics.topic(topic).map_or(0, |it| it.policy().limits.batch_bytes_max);
-        Some(memory.fetch.reserve_lookup(batch_bytes as usize).await)
+        // Its reader holds two batches.
+        Some(memory.fetch.large.reserve((2 * batch_bytes as usize).max(ASSURED_BYTES)).await)
     } else {
         None
     };

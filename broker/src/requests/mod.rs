@@ -34,7 +34,7 @@ mod transactions;
 mod update_features;
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -54,14 +54,12 @@ use crate::session::{Identity, Session};
 use crate::spreading::Spreading;
 use crate::topology::Endpoint;
 use crate::transport::alarm::SharedAlarm;
-use crate::transport::fetch_memory::SavedClaim;
 
 /// What the consecutive requests of a connection share.
 pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
-    fetch_claim: Mutex<Option<SavedClaim>>,
     fetch_jobs: SavedJobs,
     stall_watch: StallWatch,
     alarm: SharedAlarm,
@@ -95,7 +93,6 @@ impl Caller {
             broker,
             session,
             access,
-            fetch_claim: Mutex::default(),
             fetch_jobs: SavedJobs::default(),
             stall_watch: StallWatch::default(),
             alarm: SharedAlarm::new(),

@@ -19,6 +19,7 @@ use crate::transport::pieces::Pieces;
 use crate::transport::pool::Held;
 use crate::transport::progress::{Progress, STALL_TIMEOUT};
 use crate::transport::queue::{Queue, Response, Turn, requests_max};
+use crate::transport::unsent::Changed;
 
 /// A client has `limits.client_timeout_ms` for every this many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;
@@ -44,6 +45,9 @@ pub(crate) enum End {
         "the client stalled for {STALL_TIMEOUT:?} while others waited for memory: raise the memory limit"
     )]
     HoldsMemory,
+    /// A slow consumer's response cannot be completed.
+    #[error(transparent)]
+    Changed(#[from] Changed),
     /// See [`Client::check_stalled`].
     #[error("the producer may be waiting for a group coordinator that has moved")]
     Stalled,
@@ -88,7 +92,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(crate) fn new(stream: S, broker: Arc<Broker>, client: Client) -> Connection<S> {
         // A producer that Kafka would serve is told if its request does not fit the memory limit.
         let oversized_max = if broker.memory.shares.is_limited() { FRAME_BYTES_DEFAULT } else { 0 };
-        let reader = FrameReader::new(broker.memory.frames.clone(), oversized_max);
+        let reader =
+            FrameReader::new(broker.memory.frames.clone(), broker.memory.slow_frames.clone(), oversized_max);
         let now = Instant::now();
         let (queue, alarm) = (Queue::default(), Alarm::new());
         Connection {
@@ -227,7 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Whether the client has stalled in a request whose memory others wait for.
     fn is_partial_request_in_the_way(&self) -> bool {
         let has_stalled = self.reader.stalls_at().is_some_and(|at| at <= Instant::now());
-        has_stalled && self.reader.has_permit() && self.broker.memory.frames.is_wanted()
+        has_stalled && self.reader.is_wanted()
     }
 
     /// Whether others wait for memory that the connection holds until this response is written.
@@ -237,8 +242,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             || self.waiting.is_some()
             || self.undecoded.is_some()
             || self.reader.has_permit();
-        let mut held = response.fetch_memory.iter().chain([&response.memory]);
-        held.any(|it| memory.is_wanted(it)) || (has_requests && memory.is_any_wanted())
+        [&response.working, &response.memory].iter().any(|it| memory.is_wanted(it))
+            || (has_requests && memory.is_any_wanted())
+            || self.reader.is_wanted()
     }
 
     /// The earlier of a deadline and the next check of a client that stalls at that time.
@@ -359,36 +365,57 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let bytes = response.pieces.iter().map(Bytes::len).sum();
         let timeout = self.write_timeout(bytes, &response.memory);
         self.broker.metrics.traffic.sent_bytes.add(bytes as u64);
-        let holds_memory = response.memory.bytes() > 0 || !response.fetch_memory.is_empty();
-        let slow = Duration::from_millis(self.broker.config.limits.client_timeout_ms);
-        let stall = if holds_memory { slow } else { timeout };
-        let (mut pieces, mut progress_at) =
-            (Pieces::new(std::mem::take(&mut response.pieces)), self.active_at);
-        let mut progress = Progress::default();
+        let mut pieces = Pieces::new(std::mem::take(&mut response.pieces));
+        let mut since = self.active_at;
         loop {
-            let (deadline, exceeded) = (self.active_at + timeout, timeout).min((progress_at + stall, stall));
-            let stalls_at = Some(progress.stalls_at(self.active_at));
-            let (deadline, reason) = self.with_stall_check((deadline, End::Slow(exceeded)), stalls_at);
-            let remaining = pieces.remaining();
-            let is_done = tokio::select! {
-                biased;
-                written = write_some(&mut self.stream, &mut pieces) => written.map_err(FrameError::from)?,
-                () = self.alarm.ring(deadline) => {
-                    if !matches!(reason, End::HoldsMemory) || self.is_response_in_the_way(&response) {
-                        return Err(reason);
-                    }
-                    self.recheck_at = Instant::now() + RECHECK_AFTER;
-                    continue;
-                }
-            };
-            if is_done {
+            self.write_pieces(pieces, &mut response, since, timeout).await?;
+            if !response.records.has_dropped() {
                 break;
             }
-            progress.add(remaining - pieces.remaining());
-            progress_at = Instant::now();
+            pieces = Box::pin(response.records.read_again(&self.broker.memory.fetch)).await?;
+            since = Instant::now();
         }
         self.reader.restart_timeout();
         response.close.map_or(Ok(()), |reason| Err(End::Refused(reason)))
+    }
+
+    /// Writes the part of a response that has been in memory `since` then, unless its records are dropped.
+    async fn write_pieces(
+        &mut self,
+        mut pieces: Pieces,
+        response: &mut Response,
+        since: Instant,
+        timeout: Duration,
+    ) -> Result<(), End> {
+        let slow = Duration::from_millis(self.broker.config.limits.client_timeout_ms);
+        let (mut progress, mut progress_at) = (Progress::default(), since);
+        loop {
+            let Response { memory, working, records, .. } = &*response;
+            let holds_memory = memory.bytes() + working.bytes() > 0 || records.holds_memory();
+            let stall = if holds_memory { slow } else { timeout };
+            let (deadline, exceeded) = (self.active_at + timeout, timeout).min((progress_at + stall, stall));
+            let stalls_at = Some(progress.stalls_at(since));
+            let (deadline, reason) = self.with_stall_check((deadline, End::Slow(exceeded)), stalls_at);
+            let remaining = pieces.remaining();
+            let wanted = async { Box::pin(records.wanted(&self.broker.memory.fetch, since)).await };
+            tokio::select! {
+                biased;
+                written = write_some(&mut self.stream, &mut pieces) => {
+                    if written.map_err(FrameError::from)? {
+                        return Ok(());
+                    }
+                    progress.add(remaining - pieces.remaining());
+                    progress_at = Instant::now();
+                }
+                () = wanted, if records.holds_memory() => pieces = response.records.drop_records(pieces),
+                () = self.alarm.ring(deadline) => {
+                    if !matches!(reason, End::HoldsMemory) || self.is_response_in_the_way(response) {
+                        return Err(reason);
+                    }
+                    self.recheck_at = Instant::now() + RECHECK_AFTER;
+                }
+            }
+        }
     }
 }
 

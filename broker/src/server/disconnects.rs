@@ -26,7 +26,11 @@ impl DisconnectLog {
     pub(super) fn record(&self, peer: SocketAddr, end: &End) {
         let admit = |limit: &Mutex<RateLimit>| lock(limit).admit(Instant::now());
         match end {
-            End::Refused(_) | End::Slow(_) | End::HoldsMemory | End::Frame(FrameError::Length { .. }) => {
+            End::Refused(_)
+            | End::Slow(_)
+            | End::HoldsMemory
+            | End::Changed(_)
+            | End::Frame(FrameError::Length { .. }) => {
                 if let Some(suppressed) = admit(&self.errors) {
                     tracing::warn!(%peer, reason = end.to_string(), suppressed, "closed a connection");
                     return;

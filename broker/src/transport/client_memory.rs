@@ -17,6 +17,9 @@ use crate::transport::pool::{Held, Pool};
 
 /// What all connections of a broker share.
 pub(crate) struct ClientMemory {
+    /// A second reservation for the requests that slow clients are still sending. Under a memory limit it has
+    /// half the size of `frames`, so that they leave the other half to fast clients.
+    pub slow_frames: Pool,
     /// The requests as they were received.
     pub frames: Pool,
     /// What handling them takes for each topic and partition that they name. None without a memory limit.
@@ -41,9 +44,10 @@ impl ClientMemory {
     pub(crate) fn new(config: &BrokerConfig) -> ClientMemory {
         let (limits, shares) = (&config.limits, config.shares());
         ClientMemory {
+            slow_frames: Pool::new(limits.requests_bytes_max / if shares.is_limited() { 2 } else { 1 }),
             frames: Pool::new(limits.requests_bytes_max),
             working: shares.is_limited().then(|| Pool::new(shares.working_bytes(limits))),
-            fetch: FetchPools::new(limits.responses_bytes_max, shares),
+            fetch: FetchPools::new(config),
             validators: Arc::new(Semaphore::new(shares.validators())),
             // However little it is, one response goes at a time.
             answers: Pool::new((limits.responses_bytes_max / 4).max(1)),
@@ -59,7 +63,7 @@ impl ClientMemory {
 
     /// Whether a request or a response waits for the pool of this reservation.
     pub(crate) fn is_wanted(&self, held: &Held) -> bool {
-        self.pools().any(|pool| pool.owns(held) && pool.is_wanted()) || self.fetch.is_wanted(held)
+        self.pools().any(|pool| pool.owns(held) && pool.is_wanted())
     }
 
     /// Whether others may wait for anything that a request in flight can hold, except for a fetch.

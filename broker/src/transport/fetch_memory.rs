@@ -1,124 +1,118 @@
 //! The memory for fetched records, from before they are read until they are sent.
 //!
-//! A fetch takes what the *shared* pool has, and never waits for that: with less memory it returns fewer
-//! batches. Only the first batch of a response is essential. If the shared pool cannot hold it, the fetch
-//! queues at a pool for first batches. Large ones have their own, so that they delay no others.
+//! A fetch reserves memory before it reads. It waits, in order of arrival, only for what its first batch
+//! needs, and otherwise takes what is spare. Such a wait is short, because memory that a fetch waits for is
+//! not kept for a client: a fetch that waits for more records responds, and a response that waits for its
+//! socket [drops its records](super::unsent).
 //!
-//! No deadlock is possible, because a fetch waits only while its response is empty, and a read from an object
-//! store that holds memory meanwhile ends that wait. None starves, because the queues are in order of
-//! arrival, and a connection keeps its position from one fetch to the next.
+//! No deadlock is possible, because a fetch holds none of a pool for which it waits.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use thalweg_io::BLOCK;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
-use thalweg_io::mutex::lock;
-use tokio::task::JoinSet;
-
-use crate::config::Shares;
+use crate::config::BrokerConfig;
 use crate::transport::pool::{Held, Pool};
-use crate::transport::progress::STALL_TIMEOUT;
 
-/// What each fetch may hold without a reservation. It is enough for any index entry of small batches.
-pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
-/// A first batch up to this size never waits, so stalled consumers cannot delay a topic with the default
-/// `max.message.bytes`. Each connection holds at most one, and reads at most one from an object store.
-const ORDINARY_BYTES: usize = (1 << 20) + 4096;
+/// What a fetch waits for if less is spare, so that a response can always have several small batches.
+pub(crate) const ASSURED_BYTES: usize = 256 << 10;
+/// A read from disk takes whole blocks, and so may exceed its limit at both ends.
+pub(crate) const ALIGNMENT_BYTES: usize = 2 * BLOCK;
 /// A batch above this size is large.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
-/// How long a claim waits for its connection's next fetch, without a memory limit.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The reads that take long have pools of their own, so that they delay no others.
 pub(crate) struct FetchPools {
-    shared: Pool,
-    first: Pool,
-    large_first: Pool,
-    /// [`ORDINARY_BYTES`], or 0 if the memory limit has no room for that.
-    ordinary_bytes: usize,
-    claim_timeout: Duration,
+    local: Pool,
+    /// For large batches on disk, and for lookups by time.
+    pub large: Pool,
+    pub store: Pool,
 }
 
 impl FetchPools {
-    pub(crate) fn new(responses_bytes_max: u64, shares: Shares) -> FetchPools {
-        FetchPools {
-            shared: Pool::new(responses_bytes_max / 2),
-            // However small the limit is, one batch is sent at a time.
-            first: Pool::new((responses_bytes_max / 4).max(1)),
-            large_first: Pool::new(responses_bytes_max.max(1)),
-            ordinary_bytes: if shares.is_tight() { 0 } else { ORDINARY_BYTES },
-            claim_timeout: if shares.is_limited() { STALL_TIMEOUT } else { CLAIM_TIMEOUT },
+    pub(crate) fn new(config: &BrokerConfig) -> FetchPools {
+        let bytes_max = config.limits.responses_bytes_max;
+        // Other responses have one quarter.
+        let quarter = bytes_max / 4;
+        let store = if config.store.url.is_some() { quarter } else { 0 };
+        let (local, large) = match config.shares().is_limited() {
+            true => (2 * quarter - store, quarter),
+            false => (3 * quarter - store, bytes_max),
+        };
+        // However small a pool is, one batch is read at a time.
+        let [local, large, store] = [local, large, store].map(|bytes| Pool::new(bytes.max(1)));
+        FetchPools { local, large, store }
+    }
+
+    /// Waits for the memory of one read of so many bytes.
+    pub(crate) async fn reserve(&self, bytes: usize, is_cold: bool) -> Held {
+        match (is_cold, bytes > LARGE_BYTES) {
+            (true, _) => self.store.reserve(download_bytes(bytes)).await,
+            (false, true) => self.large.reserve(bytes + ALIGNMENT_BYTES).await,
+            (false, false) => self.local.reserve(bytes + ALIGNMENT_BYTES).await,
         }
     }
 
-    /// Whether a fetch waits for memory that this reservation keeps from it.
-    pub(crate) fn is_wanted(&self, held: &Held) -> bool {
-        match self.large_first.owns(held) {
-            true => self.large_first.is_wanted(),
-            false => (self.shared.owns(held) || self.first.owns(held)) && self.first.is_wanted(),
+    /// Resolves when a read waits for the pool of one of these reservations.
+    pub(crate) async fn wanted(&self, held: &[Held]) {
+        let used = self.all().filter(|pool| held.iter().any(|it| pool.owns(it)));
+        if FuturesUnordered::from_iter(used.map(Pool::wanted)).next().await.is_none() {
+            std::future::pending().await
         }
-    }
-
-    /// Waits for the memory of a lookup by time, in a topic with batches of up to this size. Its reader holds
-    /// two of them. It shares the pool of large batches, so that it delays no ordinary consumer.
-    pub(crate) async fn reserve_lookup(&self, batch_bytes: usize) -> Held {
-        self.large_first.wait(2 * batch_bytes.max(UNRESERVED_BYTES)).await
     }
 
     pub(crate) fn reserved_bytes(&self) -> usize {
-        [&self.shared, &self.first, &self.large_first].into_iter().map(Pool::reserved_bytes).sum()
+        self.all().map(Pool::reserved_bytes).sum()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Pool> {
+        [&self.local, &self.large, &self.store].into_iter()
     }
 }
 
-/// A position in a pool's queue. The pool grants the memory even while no task polls it.
-struct Claim {
-    bytes: usize,
-    memory: MaybeDone<BoxFuture<'static, Held>>,
-}
-
-/// A connection's claim between two fetches.
-pub(crate) struct SavedClaim {
-    claim: Arc<Mutex<Option<Claim>>>,
-    _expiry: JoinSet<()>,
+/// The memory for reading a batch from an object store. The download is a second copy, which the bounds of
+/// tiered storage cover only if it is small.
+pub(crate) fn download_bytes(batch_bytes: usize) -> usize {
+    if batch_bytes > LARGE_BYTES { 2 * batch_bytes } else { batch_bytes }
 }
 
 /// The reservations of one fetch.
 pub(crate) struct FetchMemory<'a> {
-    pools: &'a FetchPools,
-    shared: Held,
-    /// The part of `shared`, and of the unreserved bytes, that the response's batches use.
+    pub pools: &'a FetchPools,
+    /// The first is shared by the local reads. The others are each for one read.
+    held: Vec<Held>,
+    /// The part of the shared reservation that the response's batches use.
     kept: usize,
     /// The part that reads in flight may use.
     reading: usize,
-    /// For the batches that `kept` does not count: a first one, and those from an object store.
-    own: Vec<Held>,
-    claim: Option<Claim>,
-    saved: &'a Mutex<Option<SavedClaim>>,
 }
 
 impl<'a> FetchMemory<'a> {
-    pub(crate) fn new(pools: &'a FetchPools, saved: &'a Mutex<Option<SavedClaim>>) -> FetchMemory<'a> {
-        let (shared, own) = Default::default();
-        FetchMemory { pools, shared, kept: 0, reading: 0, own, claim: None, saved }
+    pub(crate) fn new(pools: &'a FetchPools) -> FetchMemory<'a> {
+        FetchMemory { pools, held: vec![Held::default()], kept: 0, reading: 0 }
     }
 
-    /// Extends the shared reservation, and returns how many of the `wanted` bytes further reads may use.
+    /// Extends the shared reservation by what is spare, and returns how many of the `wanted` bytes further
+    /// reads may use.
     pub(crate) fn reserve(&mut self, wanted: usize) -> usize {
-        let used = self.kept + self.reading;
-        let missing = (used + wanted).saturating_sub(UNRESERVED_BYTES + self.shared.bytes());
-        self.shared.add(self.pools.shared.take(missing));
-        wanted.min((UNRESERVED_BYTES + self.shared.bytes()).saturating_sub(used))
+        let (shared, used) = (&mut self.held[0], self.kept + self.reading);
+        shared.add(self.pools.local.take_spare((used + wanted).saturating_sub(shared.bytes())));
+        wanted.min(shared.bytes().saturating_sub(used))
     }
 
-    /// Reserves up to `wanted` bytes for reads from an object store. If that hangs, local reads still find
-    /// memory.
-    pub(crate) fn reserve_for_store(&self, wanted: usize) -> Held {
-        self.pools.shared.take_spare(wanted)
+    /// As [`reserve`](Self::reserve), but it waits for [`ASSURED_BYTES`]. The response must be empty.
+    pub(crate) async fn reserve_assured(&mut self, wanted: usize) -> usize {
+        let assured = wanted.min(ASSURED_BYTES);
+        if self.reserve(wanted) < assured {
+            self.release_unused();
+            self.held[0] = self.pools.local.reserve(assured).await;
+        }
+        wanted.min(self.held[0].bytes())
     }
 
-    /// Keeps a batch's own reservation until the response is sent.
+    /// Keeps a read's own reservation until the response is sent.
     pub(crate) fn hold(&mut self, own: Held) {
-        self.own.push(own);
+        self.held.push(own);
     }
 
     pub(crate) fn begin_read(&mut self, reserved: usize) {
@@ -130,49 +124,20 @@ impl<'a> FetchMemory<'a> {
         self.kept += kept;
     }
 
-    /// Releases what the response does not use. All reads must have ended or been cancelled.
+    /// Releases what the response does not use. All reads must have ended.
     pub(crate) fn release_unused(&mut self) {
         self.reading = 0;
-        self.shared.shrink(self.kept.saturating_sub(UNRESERVED_BYTES));
+        self.held[0].shrink(self.kept);
     }
 
-    /// Reserves the memory for a first batch, or else joins the queue for it.
-    pub(crate) fn reserve_first(&mut self, bytes: usize) -> Option<Held> {
-        if let Some(saved) = lock(self.saved).take() {
-            self.claim = lock(&saved.claim).take();
-        }
-        let granted = self.claim.take_if(|claim| (&mut claim.memory).now_or_never().is_some());
-        if let Some(MaybeDone::Done(held)) = granted.filter(|it| it.bytes >= bytes).map(|it| it.memory) {
-            return Some(held);
-        }
-        let pool = if bytes > LARGE_BYTES { &self.pools.large_first } else { &self.pools.first };
-        let is_ordinary = bytes <= self.pools.ordinary_bytes;
-        let held = pool.fit(Held::default(), bytes).or_else(|| is_ordinary.then(Held::default));
-        if held.is_none() && self.claim.is_none() {
-            let pool = pool.clone();
-            let mut memory = maybe_done(async move { pool.wait(bytes).await }.boxed());
-            // The first poll joins the queue.
-            (&mut memory).now_or_never();
-            self.claim = Some(Claim { bytes, memory });
-        }
-        held
+    /// Resolves when a read waits for memory that this fetch holds.
+    pub(crate) async fn wanted(&self) {
+        self.pools.wanted(&self.held).await;
     }
 
-    /// Resolves when a failed [`reserve_first`](Self::reserve_first) is worth repeating.
-    pub(crate) async fn granted(&mut self) {
-        if let Some(claim) = &mut self.claim {
-            (&mut claim.memory).await;
-        }
-    }
-
-    /// The reservations that the response holds until it is sent.
-    pub(crate) fn finish(self) -> Vec<Held> {
-        if self.claim.is_some() {
-            let (claim, mut expiry) = (Arc::new(Mutex::new(self.claim)), JoinSet::new());
-            let expiring = claim.clone();
-            expiry.spawn(tokio::time::sleep(self.pools.claim_timeout).map(move |()| *lock(&expiring) = None));
-            *lock(self.saved) = Some(SavedClaim { claim, _expiry: expiry });
-        }
-        self.own.into_iter().chain([self.shared]).filter(|held| held.bytes() > 0).collect()
+    /// The reservations that the response holds.
+    pub(crate) fn finish(mut self) -> Vec<Held> {
+        self.held.retain(|held| held.bytes() > 0);
+        self.held
     }
 }

@@ -1,5 +1,8 @@
 //! Reads length-prefixed requests. A length alone reserves no memory: the client must first send the request,
 //! or the start of a large one.
+//!
+//! A request cannot be read a second time, so it holds its memory while it arrives. A client that was slow to
+//! send its start, or the previous large request, first waits for a share of the memory for slow clients.
 
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
@@ -13,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::transport::oversized;
 use crate::transport::pool::{Held, Pool};
-use crate::transport::progress::Progress;
+use crate::transport::progress::{Progress, is_slow};
 use crate::transport::queue::{OVERHEAD_BYTES, Turn};
 
 /// Without a memory permit, a connection may hold this much of a partial request, and as much for its first
@@ -125,6 +128,10 @@ pub(crate) struct FrameReader {
     large: Option<LargeFrame>,
     permit: Option<Held>,
     memory: Pool,
+    /// Held until the request has arrived.
+    slow_permit: Option<Held>,
+    slow_memory: Pool,
+    is_slow: bool,
     /// A request over the limit is [reported](ReadEvent::Oversized) up to this size, and then is an error.
     oversized_max: u32,
     progress: Progress,
@@ -134,13 +141,16 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Takes permits for requests from `memory`.
-    pub(crate) fn new(memory: Pool, oversized_max: u32) -> FrameReader {
+    /// Takes permits for requests from `memory`, and for those of a slow client from `slow_memory` too.
+    pub(crate) fn new(memory: Pool, slow_memory: Pool, oversized_max: u32) -> FrameReader {
         FrameReader {
             buffer: BytesMut::new(),
             large: None,
             permit: None,
             memory,
+            slow_permit: None,
+            slow_memory,
+            is_slow: false,
             oversized_max,
             progress: Progress::default(),
             awaits_permit: false,
@@ -160,6 +170,12 @@ impl FrameReader {
 
     pub(crate) fn has_permit(&self) -> bool {
         self.permit.is_some()
+    }
+
+    /// Whether others wait for the memory of its partial request.
+    pub(crate) fn is_wanted(&self) -> bool {
+        (self.has_permit() && self.memory.is_wanted())
+            || (self.slow_permit.is_some() && self.slow_memory.is_wanted())
     }
 
     /// Restarts the timeout of a partial request, after a delay that the broker has caused.
@@ -274,10 +290,19 @@ impl FrameReader {
     }
 
     fn try_acquire_permit(&mut self, frame_len: usize, turn: Turn) -> bool {
-        if turn != Turn::Blocked && !self.awaits_permit {
+        self.is_slow |= frame_len > SMALL_BYTES && self.was_slow_to_send(SMALL_BYTES);
+        if turn != Turn::Blocked && !self.awaits_permit && !self.needs_slow_permit(frame_len) {
             self.permit = self.memory.try_reserve(permit_bytes(frame_len, turn));
         }
         self.permit.is_some()
+    }
+
+    fn was_slow_to_send(&self, bytes: usize) -> bool {
+        self.partial_since.is_some_and(|since| is_slow(bytes, since.elapsed()))
+    }
+
+    fn needs_slow_permit(&self, frame_len: usize) -> bool {
+        self.is_slow && self.slow_permit.is_none() && frame_len > SMALL_BYTES
     }
 
     /// The first call only suspends the client's timeout, because the wait is not the client's fault. The
@@ -292,6 +317,9 @@ impl FrameReader {
             // response.
             return pending().await;
         }
+        if self.needs_slow_permit(frame_len) {
+            self.slow_permit = Some(self.slow_memory.reserve(frame_len).await);
+        }
         self.permit = Some(self.memory.wait_for_request(permit_bytes(frame_len, turn)).await);
         self.awaits_permit = false;
         self.restart_timeout();
@@ -299,13 +327,16 @@ impl FrameReader {
 
     /// Finishes a request. `bytes` includes its length prefix.
     fn frame(&mut self, mut bytes: Bytes) -> Frame {
+        if bytes.len() > SMALL_BYTES {
+            self.is_slow = self.was_slow_to_send(bytes.len());
+        }
         bytes.advance(4);
         self.end_request();
         Frame { bytes, permit: self.permit.take().unwrap_or_default(), oversized: None }
     }
 
     fn end_request(&mut self) {
-        self.awaits_permit = false;
+        (self.awaits_permit, self.slow_permit) = (false, None);
         if self.buffer.is_empty() {
             // The empty buffer would keep this request's allocation alive.
             self.buffer = BytesMut::new();
@@ -329,7 +360,7 @@ mod tests {
     use super::*;
 
     fn reader() -> FrameReader {
-        FrameReader::new(Pool::new(2 << 20), 0)
+        FrameReader::new(Pool::new(2 << 20), Pool::new(1 << 20), 0)
     }
 
     /// The next request, in however many parts it comes.
@@ -403,7 +434,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_small_request_that_is_alone_needs_no_permit() {
         let memory = Pool::new(1 << 20);
-        let (mut others, mut reader) = (memory.take(1 << 20), FrameReader::new(memory.clone(), 0));
+        let (mut others, mut reader) =
+            (memory.take(1 << 20), FrameReader::new(memory.clone(), Pool::new(1 << 20), 0));
         let mut sent = &frame(b"small").repeat(3)[..];
         let mut next = |turn| match reader.next(&mut sent, 1 << 20, turn).now_or_never() {
             Some(Ok(ReadEvent::Complete(frame))) => Ok(frame.permit.bytes()),
@@ -433,7 +465,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_waits_over_the_limit_is_read_once_the_limit_rises() {
         let (mut client, mut stream) = tokio::io::duplex(1000);
-        let (mut reader, sent) = (FrameReader::new(Pool::new(1000), 1000), frame(&[7; 100]));
+        let (mut reader, sent) = (FrameReader::new(Pool::new(1000), Pool::new(1000), 1000), frame(&[7; 100]));
         client.write_all(&sent[..50]).await.unwrap();
         for (limit, turn) in [(10, Turn::Blocked), (100, Turn::First)] {
             assert!((0..3).any(|_| reader.next(&mut stream, limit, turn).now_or_never().is_none()));

@@ -9,3 +9,4 @@ pub(crate) mod pieces;
 pub(crate) mod pool;
 pub(crate) mod progress;
 pub(crate) mod queue;
+pub(crate) mod unsent;

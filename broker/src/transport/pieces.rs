@@ -17,6 +17,16 @@ impl Pieces {
         pieces.retain(|piece| !piece.is_empty());
         Pieces { remaining: pieces.iter().map(Bytes::len).sum(), pieces: pieces.into() }
     }
+
+    /// Advances by `count` bytes, and returns their CRC-32C.
+    pub(crate) fn skip_and_checksum(&mut self, count: usize) -> u32 {
+        let (mut checksum, mut skipped) = (0, Buf::take(self, count));
+        while let chunk @ [_, ..] = skipped.chunk() {
+            checksum = crc32c::crc32c_append(checksum, chunk);
+            skipped.advance(chunk.len());
+        }
+        checksum
+    }
 }
 
 impl Buf for Pieces {

@@ -71,7 +71,7 @@ impl Pool {
 
     /// As [`try_reserve`](Self::try_reserve), but it waits, in order of arrival. The caller must hold none of
     /// this pool: two callers with a part each could deadlock.
-    async fn reserve(&self, bytes: usize) -> Held {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Held {
         if let Some(held) = self.try_reserve(bytes) {
             return held;
         }
@@ -147,10 +147,10 @@ impl Held {
         drop(self.0.as_mut().and_then(|held| held.split(spare)));
     }
 
-    /// Keeps only what a response of this size needs. None if that is nothing.
-    pub(crate) fn for_response(mut self, bytes: usize) -> Option<Held> {
+    /// Keeps only what a response of this size needs.
+    pub(crate) fn for_response(mut self, bytes: usize) -> Held {
         self.shrink(bytes);
-        (self.bytes() > SMALL_BYTES).then_some(self)
+        if self.bytes() > SMALL_BYTES { self } else { Held::default() }
     }
 
     /// Moves up to `bytes` into a reservation of their own.

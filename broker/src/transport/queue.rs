@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use crate::config::LimitsConfig;
 use crate::transport::client_memory::Reserved;
 use crate::transport::pool::Held;
+use crate::transport::unsent::Unsent;
 
 /// The memory that a pipelined request is charged on top of its size, for its future, its response and its
 /// ticket. Without this, tiny requests would take many times the memory that the limits allow.
@@ -42,8 +43,10 @@ pub(crate) struct Response {
     pub memory: Held,
     /// A quota pauses the connection after it, until this time (KIP-219).
     pub paused_until: Option<Instant>,
-    /// The reservations for its fetched records, held until all of it is written.
-    pub fetch_memory: Vec<Held>,
+    /// The working memory of a Fetch response's fields. Such a response is never merged with another.
+    pub working: Held,
+    /// Its fetched records.
+    pub records: Unsent,
 }
 
 /// A request whose response is pending.
@@ -153,7 +156,6 @@ impl Queue {
                     None => merged = Some(response),
                     Some(merged) => {
                         merged.pieces.extend(response.pieces);
-                        merged.fetch_memory.extend(response.fetch_memory);
                         merged.close = response.close;
                         merged.paused_until = merged.paused_until.max(response.paused_until);
                         merged.memory.add(response.memory);

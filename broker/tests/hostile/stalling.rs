@@ -102,8 +102,8 @@ async fn fetched_records_that_nobody_takes_are_bounded_and_given_up() {
     let found = client.call(&fetch(RECORDS - 1, 16 << 20), FETCH).await;
     assert!(found.responses[0].partitions[0].records.as_ref().is_some_and(|records| records.len() > 900_000));
     let grown = resident_bytes().saturating_sub(before);
-    // Each connection always gets one ordinary batch.
-    assert!(grown < (32 << 20) + STALLED as u64 * 3_000_000, "{grown} B for answers that nobody takes");
+    // The rest is for what the allocator keeps.
+    assert!(grown < 4 * (32 << 20), "{grown} B for answers that nobody takes");
     for mut raw in stalled {
         clock.run_until(raw.ended()).await;
     }

@@ -11,15 +11,17 @@ use kafka_protocol::ResponseError;
 use thalweg::{FetchOptions, Fetched, Offset};
 use thalweg_io::mutex::lock;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::batch::transaction_part;
 use crate::fetch_sessions::FetchKey;
 use crate::partition::{AbortedTransaction, Isolation, ReadOutcome, ReadReplica};
-use crate::transport::pool::Held;
+use crate::transport::pool::{Held, Pool};
 
 /// How long a job waits for a fetch of its partition.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same, while reads wait for the memory of jobs.
+const CONTENDED_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most jobs that a connection keeps between two fetches.
 const SAVED_MAX: usize = 256;
 
@@ -45,6 +47,8 @@ pub(super) struct Found {
     pub read: ReadOutcome,
     /// None if the consumer has no transactions to tell apart.
     pub aborted: Option<Vec<AbortedTransaction>>,
+    /// The reservation for the batches.
+    pub memory: Held,
 }
 
 /// Dropping it cancels it.
@@ -52,7 +56,6 @@ pub(super) struct Job {
     pub kind: Kind,
     /// The room in a response that its batches may need.
     pub bytes_max: usize,
-    pub memory: Held,
     /// Whether the present fetch has started it.
     pub is_new: bool,
     /// None while it runs.
@@ -61,11 +64,16 @@ pub(super) struct Job {
     task: JoinSet<Result<Found, ResponseError>>,
 }
 
-async fn run(kind: Kind, position: Position, bytes_max: usize) -> Result<Found, ResponseError> {
+async fn run(
+    kind: Kind,
+    position: Position,
+    bytes_max: usize,
+    mut memory: Held,
+) -> Result<Found, ResponseError> {
     let Position { replica, offset, isolation } = position;
     if let (Kind::Load, Some(leader)) = (kind, replica.leader()) {
         leader.load().await?;
-        return Ok(Found { read: ReadOutcome::Batches(Fetched::default()), aborted: None });
+        return Ok(Found { read: ReadOutcome::Batches(Fetched::default()), aborted: None, memory });
     }
     let options = FetchOptions { bytes_max: bytes_max as u32, ..FetchOptions::default() };
     let (read, mut aborted) = (replica.read(offset, options, isolation).await?, None);
@@ -76,14 +84,23 @@ async fn run(kind: Kind, position: Position, bytes_max: usize) -> Result<Found, 
             aborted = Some(replica.aborted_among(&mut batches, None).await?);
         }
     }
-    Ok(Found { read, aborted })
+    if matches!(read, ReadOutcome::TooLarge { .. }) {
+        memory = Held::default();
+    }
+    Ok(Found { read, aborted, memory })
 }
 
 impl Job {
-    pub(super) fn start(kind: Kind, position: Position, bytes_max: usize, memory: Held) -> Box<Job> {
-        let mut task = JoinSet::new();
-        task.spawn(Box::pin(run(kind, position.clone(), bytes_max)));
-        Box::new(Job { kind, bytes_max, memory, is_new: true, outcome: None, position, task })
+    /// It reads once it has its `memory`.
+    pub(super) fn start(
+        kind: Kind,
+        position: Position,
+        bytes_max: usize,
+        memory: impl Future<Output = Held> + Send + 'static,
+    ) -> Box<Job> {
+        let (mut task, from) = (JoinSet::new(), position.clone());
+        task.spawn(Box::pin(async move { run(kind, from, bytes_max, memory.await).await }));
+        Box::new(Job { kind, bytes_max, is_new: true, outcome: None, position, task })
     }
 
     pub(super) fn is_at(&self, other: &Position) -> bool {
@@ -112,7 +129,7 @@ impl Job {
     fn end(&mut self, joined: Result<Result<Found, ResponseError>, JoinError>) {
         let outcome = joined.unwrap_or(Err(ResponseError::KafkaStorageError));
         if !matches!(outcome, Ok(Found { read: ReadOutcome::Batches(_), .. })) {
-            (self.bytes_max, self.memory) = (0, Held::default());
+            self.bytes_max = 0;
         }
         self.outcome = Some(outcome);
     }
@@ -120,7 +137,7 @@ impl Job {
 
 #[derive(Default)]
 struct Saved {
-    /// Each with the time at which it expires.
+    /// Each with the time at which it was saved.
     jobs: BTreeMap<FetchKey, (Instant, Box<Job>)>,
     has_expired: bool,
 }
@@ -142,11 +159,11 @@ impl SavedJobs {
         lock(&self.saved).jobs.remove(key).map(|(_, job)| job)
     }
 
-    pub(super) fn save(&self, jobs: Vec<(FetchKey, Box<Job>)>) {
+    pub(super) fn save(&self, jobs: Vec<(FetchKey, Box<Job>)>, memory: &Pool) {
         if jobs.is_empty() {
             return;
         }
-        let (mut saved, expires) = (lock(&self.saved), Instant::now() + ADOPTION_TIMEOUT);
+        let (mut saved, now) = (lock(&self.saved), Instant::now());
         if saved.jobs.len() + jobs.len() > SAVED_MAX {
             saved.jobs.clear();
         }
@@ -155,22 +172,23 @@ impl SavedJobs {
                 saved.jobs.retain(|_, (_, other)| other.kind != Kind::First);
             }
             job.is_new = false;
-            saved.jobs.insert(key, (expires, job));
+            saved.jobs.insert(key, (now, job));
         }
         drop(saved);
         let mut expiry = JoinSet::new();
-        expiry.spawn(expire(self.saved.clone()));
+        expiry.spawn(expire(self.saved.clone(), memory.clone()));
         *lock(&self.expiry) = expiry;
     }
 }
 
-async fn expire(saved: Arc<Mutex<Saved>>) {
-    let earliest = || lock(&saved).jobs.values().map(|(expires, _)| *expires).min();
-    while let Some(now) = earliest() {
-        sleep_until(now).await;
+async fn expire(saved: Arc<Mutex<Saved>>, memory: Pool) {
+    let earliest = || lock(&saved).jobs.values().map(|(saved_at, _)| *saved_at).min();
+    while let Some(oldest) = earliest() {
+        sleep_until(oldest + CONTENDED_TIMEOUT).await;
+        _ = timeout_at(oldest + ADOPTION_TIMEOUT, memory.wanted()).await;
         let Saved { jobs, has_expired } = &mut *lock(&saved);
         let before = jobs.len();
-        jobs.retain(|_, (expires, _)| *expires > now);
+        jobs.retain(|_, (saved_at, _)| *saved_at > oldest);
         *has_expired |= jobs.len() < before;
     }
 }

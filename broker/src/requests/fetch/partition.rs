@@ -11,6 +11,7 @@ use crate::partition::{AbortedTransaction, FetchOffsets, Isolation, ReadOutcome,
 use crate::protocol::{FetchExtra, FetchedPartition, StoredBatch};
 use crate::requests::fetch::job::{Job, Kind, Position};
 use crate::transport::fetch_memory::LARGE_BYTES;
+use crate::transport::unsent::Cursor;
 
 /// How much of the response's `max_bytes` is used.
 #[derive(Default)]
@@ -55,14 +56,14 @@ pub(super) struct PartitionFetch {
     pub bytes_left: usize,
     /// Whether its last read has left records unread, which may be on disk.
     pub is_behind: bool,
-    /// Whether its next batch waits for memory.
-    pub is_blocked: bool,
     pub load: Load,
     pub job: Option<Box<Job>>,
     /// Whether the leader must know its open transactions before the consumer gets anything.
     pub needs_transactions: bool,
     /// Whether a job has found the aborted transactions among its batches.
     is_searched: bool,
+    /// The size of the filler among its batches, and the offset from which the others were read.
+    start: (usize, Offset),
     next: Offset,
     isolation: Isolation,
 }
@@ -75,16 +76,17 @@ impl PartitionFetch {
         isolation: Isolation,
     ) -> PartitionFetch {
         let error = found.as_ref().err().map_or(0, ResponseError::code);
+        let next = Offset(u64::try_from(wanted.offset).unwrap_or(0));
         PartitionFetch {
             answer: FetchedPartition { index: wanted.key.index, error, ..FetchedPartition::default() },
             key: wanted.key,
             leader_epoch: wanted.leader_epoch,
             extra: FetchExtra { preferred_replica, ..FetchExtra::default() },
             replica: found.ok(),
-            next: Offset(u64::try_from(wanted.offset).unwrap_or(0)),
+            start: (0, next),
+            next,
             bytes_left: usize::try_from(wanted.bytes_max).unwrap_or(0).max(1),
             is_behind: false,
-            is_blocked: false,
             load: Load::default(),
             job: None,
             needs_transactions: false,
@@ -112,7 +114,7 @@ impl PartitionFetch {
     }
 
     pub(super) fn takes_more(&self) -> bool {
-        self.is_served() && self.bytes_left > 0 && !self.is_blocked
+        self.is_served() && self.bytes_left > 0
     }
 
     /// Whether there is anything to do for it but to wait for new records.
@@ -209,6 +211,7 @@ impl PartitionFetch {
         if from < self.next && self.answer.batches.is_empty() && self.bytes_left > 0 {
             let last = self.next.0 as i64 - 1;
             self.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() }, budget, is_first);
+            self.start = (budget.taken - taken_before, self.next);
         }
         let taken = budget.taken - taken_before;
         budget.is_cut |= self.bytes_left == 0;
@@ -239,6 +242,13 @@ impl PartitionFetch {
             (self.is_searched, self.bytes_left, budget.is_cut) = (true, 0, true);
         }
         kept
+    }
+
+    /// The size of its filler, and where its stored batches can be read again. None if it has no batches.
+    pub(super) fn cursor(&self) -> Option<(usize, Cursor)> {
+        let (filler_bytes, offset) = self.start;
+        let replica = self.replica.as_ref().filter(|_| !self.answer.batches.is_empty())?.clone();
+        Some((filler_bytes, Cursor { replica, offset, skip: 0 }))
     }
 
     /// Completes its response. Returns the replica and its offsets, if it [is served](Self::is_served).

@@ -4,8 +4,8 @@
 //! end there. If a partition's next batch exceeds its share, the engine reports the size from its index
 //! instead. That batch is read only if the response has room for it and its memory is reserved.
 //!
-//! Whatever may need an object store is left to a [job](super::job). The fetch waits for new records, for
-//! memory and for its jobs together, in [`Plan::wait`].
+//! Whatever may need an object store is left to a [job](super::job). The fetch waits for new records and
+//! for its jobs together, in [`Plan::wait`].
 
 use std::time::Duration;
 
@@ -14,22 +14,25 @@ use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use kafka_protocol::ResponseError;
 use thalweg::internal::record::BATCH_HEADER_BYTES;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::partition::ReadOutcome;
 use crate::requests::Call;
 use crate::requests::fetch::job::Kind;
 use crate::requests::fetch::partition::{Budget, PartitionFetch};
 use crate::requests::fetch::schedule::Scheduler;
-use crate::transport::fetch_memory::{FetchMemory, UNRESERVED_BYTES};
+use crate::transport::fetch_memory::{ALIGNMENT_BYTES, FetchMemory};
 use crate::transport::pool::Held;
 
 /// The partitions of a round.
 const LOCAL_AT_ONCE: usize = 16;
 
+/// Without a memory limit, new records of this size come with the end of a wait, and need no reservation.
+const TAIL_BYTES: usize = 128 << 10;
+
 /// How long a fetch may wait for an object store, however short its `max_wait_ms` is.
 const STORE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a fetch without records may wait for memory, however short its `max_wait_ms` is.
+/// How long a first batch may wait for memory, however short its `max_wait_ms` is.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One read, and what is set aside for it.
@@ -77,8 +80,10 @@ pub(super) struct Plan<'a> {
     /// fetch that starts them waits for them.
     is_infrequent: bool,
     has_local_records: bool,
-    /// Whether a partition waits for memory.
-    is_blocked: bool,
+    /// [`TAIL_BYTES`], or 0.
+    tail_bytes: usize,
+    /// Whether another read waits for memory that this fetch holds.
+    is_wanted: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -91,7 +96,7 @@ impl<'a> Plan<'a> {
         let bytes_min = usize::try_from(min_bytes).unwrap_or(0).min(bytes_max);
         let limit_bytes = limits.fetch_bytes_max as usize;
         Plan {
-            memory: FetchMemory::new(&call.broker.memory.fetch, &call.fetch_claim),
+            memory: FetchMemory::new(&call.broker.memory.fetch),
             budget: Budget { bytes_min, bytes_max, limit_bytes, ..Budget::default() },
             deadline: now + wait,
             memory_deadline: now + wait.max(MEMORY_TIMEOUT),
@@ -99,7 +104,8 @@ impl<'a> Plan<'a> {
             store_wait: StoreWait::None,
             is_infrequent: call.fetch_jobs.take_expired(),
             has_local_records: false,
-            is_blocked: false,
+            tail_bytes: if call.broker.memory.shares.is_limited() { 0 } else { TAIL_BYTES },
+            is_wanted: false,
         }
     }
 
@@ -111,14 +117,13 @@ impl<'a> Plan<'a> {
             StoreWait::UnlessLocalRecords => !self.has_local_records && self.budget.left() > 0 && is_served(),
             StoreWait::Always | StoreWait::BeforeLocalReads => true,
         };
-        if waits_for_store {
+        if self.is_wanted {
+            return None;
+        } else if waits_for_store {
             return Some(self.store_deadline);
         }
-        let (waits, deadline) = match self.is_blocked {
-            true => (self.budget.taken == 0, self.memory_deadline),
-            false => (self.budget.taken < self.budget.bytes_min && !self.budget.is_cut, self.deadline),
-        };
-        (waits && Instant::now() < deadline && is_served()).then_some(deadline)
+        let waits = self.budget.taken < self.budget.bytes_min && !self.budget.is_cut;
+        (waits && Instant::now() < self.deadline && is_served()).then_some(self.deadline)
     }
 
     /// Reads the records that are there, as far as the limits and the memory allow.
@@ -142,15 +147,32 @@ impl<'a> Plan<'a> {
             }
             self.store_wait = self.store_wait_for(&slow);
         }
-        self.is_blocked |= slow.iter().any(|partition| partition.is_blocked);
     }
 
     async fn read_local(&mut self, queue: &mut Vec<&mut PartitionFetch>) {
-        while let Some(round) = self.next_round(queue) {
+        while let Some(round) = self.next_round(queue).await {
             let mut reads = FuturesOrdered::new();
             round.into_iter().for_each(|(read, partition)| reads.push_back(read.run(partition)));
             while let Some((read, partition, outcome)) = reads.next().await {
-                reads.extend(self.complete(read, partition, outcome).map(|retry| retry.run(partition)));
+                let Some(mut retry) = self.complete(read, partition, outcome) else { continue };
+                if !self.reserve_spare(&mut retry) {
+                    if self.budget.taken + self.budget.promised > 0 {
+                        (self.budget.is_full, self.budget.is_cut) = (true, true);
+                        continue;
+                    }
+                    // A wait with memory could deadlock, so the rest of the round is read again afterwards.
+                    let rest: Vec<_> = reads.by_ref().map(|(_, partition, _)| partition).collect().await;
+                    queue.splice(..0, rest);
+                    self.memory.release_unused();
+                    let reserving = self.memory.pools.reserve(retry.bytes_max, false);
+                    self.budget.is_cut = true;
+                    let Ok(own) = Box::pin(timeout_at(self.memory_deadline, reserving)).await else {
+                        continue;
+                    };
+                    retry.own = Some(own);
+                }
+                self.budget.promised += retry.promised;
+                reads.push_back(retry.run(partition));
             }
         }
         self.memory.release_unused();
@@ -168,11 +190,11 @@ impl<'a> Plan<'a> {
         waits.max().filter(|_| Instant::now() < self.store_deadline).unwrap_or(StoreWait::None)
     }
 
-    /// Waits until a partition has more records, gets its memory, or its job ends.
+    /// Waits until a partition has more records, its job ends, or another read needs this fetch's memory.
     pub(super) async fn wait(&mut self, partitions: &mut [PartitionFetch], deadline: Instant) {
         // A waiting read has no reservation, so it brings only small batches, from the tail cache. Any other
         // just ends the wait with its size.
-        let bytes_max = UNRESERVED_BYTES.saturating_sub(self.budget.taken).min(self.budget.left());
+        let bytes_max = self.tail_bytes.saturating_sub(self.budget.taken).min(self.budget.left());
         let mut events = FuturesUnordered::new();
         for partition in partitions.iter_mut().filter(|partition| partition.takes_more()) {
             if partition.is_slow() && partition.has_more() {
@@ -186,9 +208,7 @@ impl<'a> Plan<'a> {
         }
         tokio::select! {
             biased;
-            () = self.memory.granted(), if self.is_blocked => {
-                (self.is_blocked, self.store_deadline) = (false, Instant::now() + STORE_TIMEOUT);
-            }
+            () = self.memory.wanted(), if self.budget.taken > 0 => self.is_wanted = true,
             Some(event) = events.next() => {
                 if let Some((read, partition, outcome)) = event
                     && !matches!(outcome, Ok(ReadOutcome::TooLarge { .. }))
@@ -198,12 +218,10 @@ impl<'a> Plan<'a> {
             }
             () = tokio::time::sleep_until(deadline) => {}
         }
-        drop(events);
-        partitions.iter_mut().for_each(|partition| partition.is_blocked &= self.is_blocked);
     }
 
     /// Takes the next partitions from `queue`, and divides a reservation among them.
-    fn next_round<'p>(
+    async fn next_round<'p>(
         &mut self,
         queue: &mut Vec<&'p mut PartitionFetch>,
     ) -> Option<Vec<(Read, &'p mut PartitionFetch)>> {
@@ -212,11 +230,17 @@ impl<'a> Plan<'a> {
         if wanted == 0 {
             return None;
         }
-        let share = self.memory.reserve(wanted) / count;
+        let wanted = wanted + count * ALIGNMENT_BYTES;
+        let reserved = match self.budget.taken {
+            0 => self.memory.reserve_assured(wanted).await,
+            _ => self.memory.reserve(wanted),
+        };
+        let share = (reserved / count).saturating_sub(ALIGNMENT_BYTES);
         let plan = |partition: &'p mut PartitionFetch| {
             let bytes_max = share.min(partition.bytes_left);
-            self.memory.begin_read(bytes_max);
-            (Read { bytes_max, reserved: bytes_max, ..Read::default() }, partition)
+            let reserved = if bytes_max > 0 { bytes_max + ALIGNMENT_BYTES } else { 0 };
+            self.memory.begin_read(reserved);
+            (Read { bytes_max, reserved, ..Read::default() }, partition)
         };
         Some(queue.drain(..count).map(plan).collect())
     }
@@ -240,8 +264,6 @@ impl<'a> Plan<'a> {
         match read.own.filter(|_| kept > 0) {
             Some(mut own) => {
                 own.shrink(kept);
-                // Other fetches may wait for this memory, so this one must not wait for `min_bytes`.
-                self.budget.is_cut = true;
                 self.memory.hold(own);
             }
             None => self.memory.end_read(read.reserved, kept),
@@ -250,26 +272,17 @@ impl<'a> Plan<'a> {
         if !is_first && !partition.fits(body_bytes_min, &mut self.budget) {
             return None;
         }
-        self.reserve(partition, bytes, is_first)
+        let promised = bytes.saturating_sub(BATCH_HEADER_BYTES).max(1);
+        Some(Read { bytes_max: bytes, promised, is_first, ..Read::default() })
     }
 
-    /// Sets memory and room in the response aside for a read of known size.
-    fn reserve(&mut self, partition: &mut PartitionFetch, bytes: usize, is_first: bool) -> Option<Read> {
-        let promised = bytes.saturating_sub(BATCH_HEADER_BYTES).max(1);
-        let mut read = Read { bytes_max: bytes, promised, is_first, ..Read::default() };
-        if self.budget.may_share(bytes) && self.memory.reserve(bytes) == bytes {
-            self.memory.begin_read(bytes);
-            read.reserved = bytes;
-        } else if !is_first {
-            (self.budget.is_full, self.budget.is_cut) = (true, true);
-            return None;
-        } else if let Some(own) = self.memory.reserve_first(bytes) {
-            read.own = Some(own);
-        } else {
-            (self.is_blocked, partition.is_blocked) = (true, true);
-            return None;
+    /// Sets spare memory aside for a read of known size, if there is enough.
+    fn reserve_spare(&mut self, read: &mut Read) -> bool {
+        let needed = read.bytes_max + ALIGNMENT_BYTES;
+        if self.budget.may_share(read.bytes_max) && self.memory.reserve(needed) == needed {
+            self.memory.begin_read(needed);
+            read.reserved = needed;
         }
-        self.budget.promised += promised;
-        Some(read)
+        read.reserved > 0
     }
 }

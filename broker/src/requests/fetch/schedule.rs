@@ -1,9 +1,11 @@
 //! Adds the outcomes of a fetch's jobs to its response, and starts new jobs. Nothing here waits.
 
+use std::future::ready;
+
 use crate::partition::ReadOutcome;
 use crate::requests::fetch::job::{Found, Job, Kind};
 use crate::requests::fetch::partition::{Budget, PartitionFetch};
-use crate::transport::fetch_memory::{FetchMemory, LARGE_BYTES};
+use crate::transport::fetch_memory::{FetchMemory, download_bytes};
 use crate::transport::pool::Held;
 
 /// The most reads of a fetch, and the most loads. Partitions that share an object share its requests.
@@ -69,7 +71,7 @@ impl<'p, 'a> Scheduler<'p, 'a> {
         for partition in partitions.iter_mut().filter(|it| it.job.is_none() && it.has_more()) {
             if partition.is_unloaded() {
                 if self.totals.loads < JOBS_MAX {
-                    self.start(partition, Kind::Load, 0, Held::default());
+                    self.start(partition, Kind::Load, 0, ready(Held::default()));
                 }
             } else if self.totals.reads + reads.len() < JOBS_MAX
                 && partition.is_cold()
@@ -82,11 +84,11 @@ impl<'p, 'a> Scheduler<'p, 'a> {
         if wanted == 0 {
             return;
         }
-        let mut memory = self.memory.reserve_for_store(wanted);
+        let mut memory = self.memory.pools.store.take(wanted);
         let share = memory.bytes() / reads.len();
         for partition in reads {
             let bytes_max = share.min(partition.bytes_left);
-            self.start(partition, Kind::Read, bytes_max, memory.split(bytes_max));
+            self.start(partition, Kind::Read, bytes_max, ready(memory.split(bytes_max)));
         }
     }
 
@@ -95,7 +97,13 @@ impl<'p, 'a> Scheduler<'p, 'a> {
         self.budget.left().saturating_sub(self.totals.bytes)
     }
 
-    fn start(&mut self, partition: &mut PartitionFetch, kind: Kind, bytes_max: usize, memory: Held) {
+    fn start(
+        &mut self,
+        partition: &mut PartitionFetch,
+        kind: Kind,
+        bytes_max: usize,
+        memory: impl Future<Output = Held> + Send + 'static,
+    ) {
         let job = Job::start(kind, partition.position(), bytes_max, memory);
         self.keep(partition, job);
     }
@@ -110,7 +118,7 @@ impl<'p, 'a> Scheduler<'p, 'a> {
         let takes_more = partition.takes_more();
         let Some(mut job) = partition.job.take_if(|job| takes_more && !job.is_running()) else { return };
         self.totals.remove(&job);
-        match job.outcome.as_ref().expect("the job has ended") {
+        match job.outcome.as_mut().expect("the job has ended") {
             Err(error) => partition.fail(*error, self.budget),
             Ok(Found { read: ReadOutcome::TooLarge { bytes, body_bytes_min }, .. }) => {
                 if !self.retry(partition, (*bytes, *body_bytes_min), leads) {
@@ -118,19 +126,18 @@ impl<'p, 'a> Scheduler<'p, 'a> {
                     self.keep(partition, job);
                 }
             }
-            Ok(Found { read: ReadOutcome::Batches(fetched), aborted }) => {
+            Ok(Found { read: ReadOutcome::Batches(fetched), aborted, memory }) => {
                 let kept = partition.take_searched(fetched, aborted.as_deref(), self.budget);
                 if kept == 0 && partition.bytes_left == 0 {
                     return self.keep(partition, job);
                 }
-                // Other fetches may wait for this memory, so this one must not wait for `min_bytes`.
                 self.budget.is_cut |= job.kind == Kind::First;
-                self.memory.hold(job.memory.split(kept));
+                self.memory.hold(memory.split(kept));
             }
         }
     }
 
-    /// Starts a read of known size, if a response will take it and its memory is free.
+    /// Starts a read of known size, if a response will take it. Only a first batch waits for memory.
     fn retry(
         &mut self,
         partition: &mut PartitionFetch,
@@ -139,19 +146,15 @@ impl<'p, 'a> Scheduler<'p, 'a> {
     ) -> bool {
         let fits = body_bytes_min.max(1) <= self.room().min(partition.bytes_left);
         let may_be_first = !self.totals.has_first && (fits || leads || self.budget.taken == 0);
-        // The download is a second copy, which the bounds of tiered storage cover only if it is small.
-        let needed = if bytes > LARGE_BYTES { 2 * bytes } else { bytes };
-        let may_share = (fits || may_be_first) && self.budget.may_share(bytes);
-        let shared =
-            may_share.then(|| self.memory.reserve_for_store(needed)).filter(|it| it.bytes() == needed);
-        if let Some(memory) = shared {
-            self.start(partition, if fits { Kind::Read } else { Kind::First }, bytes, memory);
-        } else if !may_be_first {
-            (partition.bytes_left, self.budget.is_cut) = (0, true);
-        } else if let Some(memory) = self.memory.reserve_first(needed) {
-            self.start(partition, Kind::First, bytes, memory);
+        let (pool, needed) = (self.memory.pools.store.clone(), download_bytes(bytes));
+        if let Some(memory) = fits.then(|| pool.take(needed)).filter(|it| it.bytes() == needed) {
+            self.start(partition, Kind::Read, bytes, ready(memory));
+        } else if may_be_first {
+            self.start(partition, Kind::First, bytes, async move { pool.reserve(needed).await });
         } else {
-            partition.is_blocked = true;
+            // An empty response still waits for its first batch.
+            partition.bytes_left = 0;
+            self.budget.is_cut |= self.budget.taken > 0;
         }
         partition.job.is_some()
     }

@@ -1,6 +1,5 @@
 //! A fetch reads only what it sends, and only into memory that it has reserved.
 
-use std::cell::RefCell;
 use std::time::Instant;
 
 use futures_util::future::join_all;
@@ -10,6 +9,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use crate::client::Isolation::Committed;
 use crate::client::{FetchSession, text};
 use crate::scenarios::replicas::create_on;
+use crate::scenarios::slow_clients::slowly;
 use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 
 const LARGE_BYTES: usize = 2_200_000;
@@ -104,7 +104,7 @@ fn each_batch_is_read_once_wherever_it_is() {
 }
 
 #[test]
-fn stalled_consumers_hold_only_reserved_memory_and_only_until_their_timeout() {
+fn stalled_consumers_hold_memory_only_until_others_need_it_or_until_their_timeout() {
     for (setup, node, settings) in [
         (Setup::single(), 1, &[UNLIMITED][..]),
         (Setup::single().with_store(), 1, TIERED),
@@ -121,58 +121,59 @@ fn stalled_consumers_hold_only_reserved_memory_and_only_until_their_timeout() {
             network::set_window(500_000);
             let (before, start) = (bytes_read(&sim, node), Instant::now());
             let _stalled = join_all((0..20).map(|_| stall(&sim, node))).await;
-            pass(CLIENT_TIMEOUT_MS - 1000).await;
-            let (read, reserved) = (bytes_read(&sim, node) - before, sim.fetch_memory_bytes(node));
-            assert_eq!(read / LARGE_BYTES, 1);
-            assert!((LARGE_BYTES..LARGE_BYTES + 10_000).contains(&reserved), "{reserved} B");
-            assert_eq!(poll(&mut consumer(&sim, node, &[("t", 0)])).await, [LARGE]);
-            assert_eq!(
-                (start.elapsed().as_secs(), sim.fetch_memory_bytes(node)),
-                (CLIENT_TIMEOUT_MS / 1000, 0)
-            );
+            pass(100).await;
+            let mut session = consumer(&sim, node, &[("t", 0)]);
+            until("it has the record", async || poll(&mut session).await == [LARGE]).await;
+            let read = (bytes_read(&sim, node) - before) / LARGE_BYTES;
+            assert!(read <= 21 && start.elapsed().as_secs() < 5, "{read} reads in {:?}", start.elapsed());
+            assert_eq!(sim.fetch_memory_bytes(node), 0);
+            if settings != TIERED {
+                let _alone = stall(&sim, node).await;
+                pass(CLIENT_TIMEOUT_MS - 1000).await;
+                let reserved = sim.fetch_memory_bytes(node);
+                assert!((LARGE_BYTES..LARGE_BYTES + 10_000).contains(&reserved), "{reserved} B");
+                pass(2000).await;
+                assert_eq!(sim.fetch_memory_bytes(node), 0);
+            }
         });
     }
 }
 
 #[test]
-fn smaller_batches_pass_one_that_waits_for_memory() {
+fn smaller_batches_pass_those_that_wait_for_memory() {
     simulate(tight(Setup::single()), async |sim| {
         sim.create_topic("t", 2, &[UNLIMITED]).await;
         sim.produce("t", 0, &[LARGE]).await;
         network::set_window(500_000);
-        let stalled = stall(&sim, 1).await;
+        let _stalled = join_all((0..40).map(|_| stall(&sim, 1))).await;
         pass(100).await;
-        let (mut session, start) = (consumer(&sim, 1, &[("t", 0), ("t", 1)]), Instant::now());
+        let (mut session, start) = (consumer(&sim, 1, &[("t", 1)]), Instant::now());
         for batch in [["small"], [MEDIUM]] {
             let (records, _) = tokio::join!(poll(&mut session), sim.produce("t", 1, &batch));
             assert_eq!(records, batch);
         }
-        drop(stalled);
-        assert_eq!(poll(&mut session).await, [LARGE]);
         assert_eq!(start.elapsed().as_secs(), 0);
+        assert!(sim.fetch_memory_bytes(1) > LARGE_BYTES, "large batches still take turns");
     });
 }
 
 #[test]
-fn slow_consumers_are_served_in_order_of_arrival() {
+fn slow_consumers_do_not_wait_for_each_other() {
     for (record, bytes) in [(LARGE, LARGE_BYTES), (MEDIUM, MEDIUM_BYTES)] {
         let setup = tight(Setup::single()).with(|it| it.broker.limits.responses_bytes_max = 0);
         simulate(setup, async move |sim| {
             sim.create_topic("t", 1, &[UNLIMITED]).await;
             sim.produce("t", 0, &[record]).await;
-            // Each response takes longer than the client timeout, and than two fetches of the others.
-            network::set_bandwidth(bytes as u64 / 14);
-            let served = RefCell::new(Vec::new());
+            // Each response takes longer than the client timeout.
+            network::set_window(bytes / 14);
             let consume = async |number: u64| {
                 pass(number * 1100).await;
-                let mut session = consumer(&sim, 1, &[("t", 0)]);
-                until("it has the record", async || poll(&mut session).await == [record]).await;
-                served.borrow_mut().push(number);
+                let start = Instant::now();
+                assert_eq!(slowly(1000, poll(&mut consumer(&sim, 1, &[("t", 0)]))).await, [record]);
+                start.elapsed().as_secs()
             };
-            let start = Instant::now();
-            join_all([0, 1, 2, 3, 4].map(&consume)).await;
-            assert_eq!(served.take(), [0, 1, 2, 3, 4]);
-            assert!(start.elapsed().as_secs() >= 5 * 13, "they were served one at a time");
+            let seconds = join_all([0, 1, 2, 3, 4].map(&consume)).await;
+            assert!(seconds.iter().all(|it| (14..20).contains(it)), "{seconds:?}");
         });
     }
 }

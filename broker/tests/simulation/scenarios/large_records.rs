@@ -124,7 +124,7 @@ fn a_slow_link_carries_each_of_them_once() {
 }
 
 #[test]
-fn only_their_consumers_wait_for_memory() {
+fn slow_consumers_share_the_memory_for_one() {
     let setup =
         Setup::single().with(|it| it.broker.limits.responses_bytes_max = value_bytes() as u64 * 3 / 2);
     simulate(with_default_limit(setup), async |sim| {
@@ -138,9 +138,9 @@ fn only_their_consumers_wait_for_memory() {
         };
         assert_eq!(fetch("t", 0).await, 1);
         network::set_bandwidth(value_bytes() as u64 / 6);
-        // The second gives up while the first is being sent, and the third then gets the memory.
+        // They take turns with the memory for one record.
         let counts = tokio::join!(fetch("t", 0), fetch("t", 100), fetch("t", 5500), fetch("small", 200));
-        assert_eq!(counts, (1, 0, 1, 1));
+        assert_eq!(counts, (1, 1, 1, 1));
     });
 }
 

@@ -25,7 +25,7 @@ const UNLIMITED: (&str, &str) = ("max.message.bytes", "9000000");
 const WINDOW_BYTES: usize = 100_000;
 
 /// A broker with 128 MiB, which has room for one large request and one large response.
-fn limited() -> Setup {
+pub(super) fn limited() -> Setup {
     Setup::single().with(|it| {
         let limits = &mut it.broker.limits;
         (limits.requests_bytes_max, limits.responses_bytes_max, limits.partitions_max) =
@@ -64,11 +64,14 @@ fn a_paused_consumer_keeps_its_memory_only_until_others_wait_for_it() {
         pass(20_000).await;
         assert!(receive(&mut alone).await > Some(900_000));
 
-        let _paused = join_all((0..20).map(|_| ask(&sim, 1, 0))).await;
+        let paused = join_all((0..20).map(|_| ask(&sim, 1, 0))).await;
         pass(100).await;
         let start = Instant::now();
         assert!(receive(&mut ask(&sim, 1, 30_000).await).await > Some(900_000));
-        assert!((1..10).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+        assert!(start.elapsed().as_millis() < 1000, "{:?}", start.elapsed());
+        for mut connection in paused {
+            assert!(receive(&mut connection).await > Some(900_000));
+        }
     });
 }
 
@@ -147,8 +150,8 @@ fn a_lookup_by_time_waits_for_the_memory_of_its_batches() {
         sim.create_topic("t", 1, &[UNLIMITED]).await;
         sim.produce("t", 0, &[LARGE]).await;
         network::set_window(WINDOW_BYTES);
-        let _paused = ask(&sim, 1, 0).await;
-        pass(500).await;
+        let _paused = join_all((0..15).map(|_| ask(&sim, 1, 0))).await;
+        pass(100).await;
         let start = Instant::now();
         assert_eq!((sim.end_offset("t", 0).await, start.elapsed().as_secs()), (1, 0));
         assert_eq!((sim.list_offset("t", 0, 1, Uncommitted).await, start.elapsed().as_secs()), (0, 1));

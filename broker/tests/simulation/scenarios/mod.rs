@@ -48,6 +48,7 @@ mod retention;
 mod rival_quorums;
 mod set_aside;
 mod shards;
+mod slow_clients;
 mod slow_store;
 mod spreading;
 mod stopping;
