@@ -150,12 +150,12 @@ fn respond(
             Lookup::new(call, rack).redirect_to_leader(&mut partition);
         }
         let PartitionFetch { key: FetchKey { name, id, .. }, answer, extra, load, .. } = partition;
+        cursors.extend(cursor.filter(|_| !answer.batches.is_empty()));
         match topics.last_mut().filter(|topic| topic.id == id && topic.name == name) {
             Some(topic) => topic.partitions.push(answer),
             None => topics.push(FetchedTopic { name, id, partitions: vec![answer] }),
         }
         extras.extend((extra != FetchExtra::default()).then_some((position, extra)));
-        cursors.extend(cursor.filter(|_| has_records));
         position += 1;
         sent += load;
     }

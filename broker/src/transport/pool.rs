@@ -53,10 +53,13 @@ impl Pool {
         self.memory.available_permits() == 0 && *self.waiters.borrow() > 0
     }
 
-    /// Resolves when a reservation waits for it.
+    /// Resolves when a reservation waits for it, or finds little to spare.
     pub(crate) async fn wanted(&self) {
-        // `self` keeps the channel open.
-        _ = self.waiters.subscribe().wait_for(|count| *count > 0).await;
+        let mut waiters = self.waiters.subscribe();
+        if *waiters.borrow() == 0 {
+            // `self` keeps the channel open.
+            _ = waiters.changed().await;
+        }
     }
 
     pub(crate) fn owns(&self, held: &Held) -> bool {
@@ -104,7 +107,13 @@ impl Pool {
 
     /// As [`take`](Self::take), but it leaves the last quarter of the pool to others.
     pub(crate) fn take_spare(&self, wanted: usize) -> Held {
-        self.take(wanted.min(self.memory.available_permits().saturating_sub(self.bytes_max / 4)))
+        let quarter = self.bytes_max / 4;
+        let spare = self.memory.available_permits().saturating_sub(quarter);
+        if spare < wanted.min(quarter) {
+            // Otherwise a few slow clients would keep every other response small.
+            self.waiters.send_modify(|_| {});
+        }
+        self.take(wanted.min(spare))
     }
 
     /// Resizes `held` for a whole response. If the pool lacks the memory, `held` is released.

@@ -40,9 +40,9 @@ struct Dropped {
     fields: Bytes,
 }
 
-/// The dropped records are no longer in the log as they were.
+/// The dropped records are no longer in the log as they were, or their read has failed.
 #[derive(Debug, thiserror::Error)]
-#[error("the records of a response have changed while the client was reading it slowly")]
+#[error("the client was reading a response slowly, and its records have changed or cannot be read again")]
 pub(crate) struct Changed;
 
 /// What belongs to the pieces of a response. It is empty for a response without reserved records.

@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError;
 use thalweg::{FetchOptions, Fetched, Offset};
 use thalweg_io::mutex::lock;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::batch::transaction_part;
 use crate::fetch_sessions::FetchKey;
@@ -20,7 +20,7 @@ use crate::transport::pool::{Held, Pool};
 
 /// How long a job waits for a fetch of its partition.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same, while reads wait for the memory of jobs.
+/// The same for a job that has ended, while reads wait for the memory of jobs.
 const CONTENDED_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most jobs that a connection keeps between two fetches.
 const SAVED_MAX: usize = 256;
@@ -182,13 +182,15 @@ impl SavedJobs {
 }
 
 async fn expire(saved: Arc<Mutex<Saved>>, memory: Pool) {
-    let earliest = || lock(&saved).jobs.values().map(|(saved_at, _)| *saved_at).min();
-    while let Some(oldest) = earliest() {
-        sleep_until(oldest + CONTENDED_TIMEOUT).await;
-        _ = timeout_at(oldest + ADOPTION_TIMEOUT, memory.wanted()).await;
+    while !lock(&saved).jobs.is_empty() {
+        sleep(CONTENDED_TIMEOUT).await;
         let Saved { jobs, has_expired } = &mut *lock(&saved);
         let before = jobs.len();
-        jobs.retain(|_, (saved_at, _)| *saved_at > oldest);
+        jobs.retain(|_, (saved_at, job)| {
+            job.poll();
+            // A job that still runs may be the one that waits.
+            saved_at.elapsed() < ADOPTION_TIMEOUT && (job.is_running() || !memory.is_wanted())
+        });
         *has_expired |= jobs.len() < before;
     }
 }

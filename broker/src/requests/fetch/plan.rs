@@ -26,6 +26,8 @@ use crate::transport::pool::Held;
 
 /// The partitions of a round.
 const LOCAL_AT_ONCE: usize = 16;
+/// When memory is short, a round has fewer partitions, each with at least this much.
+const SHARE_BYTES_MIN: usize = 64 << 10;
 
 /// Without a memory limit, new records of this size come with the end of a wait, and need no reservation.
 const TAIL_BYTES: usize = 128 << 10;
@@ -234,6 +236,12 @@ impl<'a> Plan<'a> {
         let reserved = match self.budget.taken {
             0 => self.memory.reserve_assured(wanted).await,
             _ => self.memory.reserve(wanted),
+        };
+        // A share that holds no batch would only find the batch's size.
+        let count = if (1..wanted).contains(&reserved) {
+            (reserved / SHARE_BYTES_MIN).clamp(1, count)
+        } else {
+            count
         };
         let share = (reserved / count).saturating_sub(ALIGNMENT_BYTES);
         let plan = |partition: &'p mut PartitionFetch| {

@@ -117,6 +117,24 @@ fn slow_consumers_delay_no_other_and_get_the_same_bytes() {
     }
 }
 
+#[test]
+fn a_slow_consumer_does_not_keep_the_responses_of_others_small() {
+    simulate(limited(), async |sim| {
+        sim.create_topic("t", 16, &[]).await;
+        for index in (0..16).cycle().take(16 * 24) {
+            sim.produce("t", index, &["small~16000"]).await;
+        }
+        let fetch = async || receive(ask(&sim, "t", 16, 1).await).await.unwrap().concat().len();
+        let alone = fetch().await;
+        network::set_window(WINDOW_BYTES);
+        let _paused = ask(&sim, "t", 16, 1).await;
+        pass(1000).await;
+        let first = fetch().await;
+        assert!((100_000..alone / 2).contains(&first), "{first} of {alone}");
+        assert_eq!(fetch().await, alone);
+    });
+}
+
 /// The batches of a partition of `t`, which have one record each.
 async fn read_all(sim: &Sim, index: i32, count: i64) -> Vec<u8> {
     let (mut all, mut offset, mut parsed) = (Vec::new(), 0, 0);
