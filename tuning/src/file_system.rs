@@ -102,7 +102,7 @@ pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
     let found = format!("{} of {}", bytes(space.free), bytes(space.total));
     let advice = "free up space, or lower retention: `thalweg log configure NAME --retention-bytes`";
     Ok(if space.free < FREE_BYTES_MIN {
-        let reason = "a new log needs 65 MiB, and a running log needs as much for its next files";
+        let reason = "a log under load needs 65 MiB for its next files";
         Finding::fail(found, reason)
             .cited("appends are refused when the disk is full", "docs/operate/retention.md")
             .advice(advice)
