@@ -20,7 +20,7 @@ use crate::transport::pool::{Held, Pool};
 
 /// How long a job waits for a fetch of its partition.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a job that has ended, while reads wait for the memory of jobs.
+/// The same, while reads wait for the memory of jobs.
 const CONTENDED_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most jobs that a connection keeps between two fetches.
 const SAVED_MAX: usize = 256;
@@ -140,6 +140,8 @@ struct Saved {
     /// Each with the time at which it was saved.
     jobs: BTreeMap<FetchKey, (Instant, Box<Job>)>,
     has_expired: bool,
+    /// Whether the consumer has fetched again after a job had expired.
+    has_returned: bool,
 }
 
 /// A connection's jobs that no fetch has at the moment.
@@ -152,7 +154,9 @@ pub(in crate::requests) struct SavedJobs {
 impl SavedJobs {
     /// Whether a job has expired since the last call.
     pub(super) fn take_expired(&self) -> bool {
-        std::mem::take(&mut lock(&self.saved).has_expired)
+        let mut saved = lock(&self.saved);
+        saved.has_returned |= saved.has_expired;
+        std::mem::take(&mut saved.has_expired)
     }
 
     pub(super) fn take(&self, key: &FetchKey) -> Option<Box<Job>> {
@@ -184,12 +188,13 @@ impl SavedJobs {
 async fn expire(saved: Arc<Mutex<Saved>>, memory: Pool) {
     while !lock(&saved).jobs.is_empty() {
         sleep(CONTENDED_TIMEOUT).await;
-        let Saved { jobs, has_expired } = &mut *lock(&saved);
+        let Saved { jobs, has_expired, has_returned } = &mut *lock(&saved);
         let before = jobs.len();
         jobs.retain(|_, (saved_at, job)| {
             job.poll();
-            // A job that still runs may be the one that waits.
-            saved_at.elapsed() < ADOPTION_TIMEOUT && (job.is_running() || !memory.is_wanted())
+            // A consumer that pauses between its fetches would otherwise never finish a read.
+            saved_at.elapsed() < ADOPTION_TIMEOUT
+                && (!memory.is_wanted() || *has_returned && job.is_running())
         });
         *has_expired |= jobs.len() < before;
     }

@@ -129,8 +129,7 @@ fn a_slow_consumer_does_not_keep_the_responses_of_others_small() {
         network::set_window(WINDOW_BYTES);
         let _paused = ask(&sim, "t", 16, 1).await;
         pass(1000).await;
-        let first = fetch().await;
-        assert!((100_000..alone / 2).contains(&first), "{first} of {alone}");
+        assert!(sim.fetch_memory_bytes(1) > 1_000_000, "it holds all that is spare");
         assert_eq!(fetch().await, alone);
     });
 }
