@@ -14,7 +14,7 @@ use crate::bench::{Bench, Place, run_at};
 use crate::load::histogram;
 use crate::result::{Target, Unit};
 
-const RECORD: [u8; 200] = [7; 200];
+const RECORD: &[u8] = &[7; 200];
 const IN_FLIGHT: usize = 1024;
 const PROCESSES: usize = 8;
 /// The time between the records for an early reader.
@@ -44,9 +44,9 @@ fn append(partition: &Partition, load: Load, time: Duration) -> Result<f64> {
     let mut tickets = VecDeque::new();
     let rate = rate(time, || {
         if load == Load::Waiting {
-            return Ok(partition.append_blocking(&RECORD).map(drop)?);
+            return Ok(partition.append_blocking(RECORD).map(drop)?);
         }
-        tickets.push_back(partition.append(&RECORD));
+        tickets.push_back(partition.append(RECORD));
         if tickets.len() == IN_FLIGHT {
             tickets.pop_front().map(|ticket| ticket.wait()).transpose()?;
         }
@@ -65,7 +65,7 @@ fn insert(dir: &Path, time: Duration) -> Result<f64> {
     // A writer that starves would otherwise go on alone after the others have ended.
     let (start, mut count) = (Instant::now(), 0_u32);
     while start.elapsed() < time {
-        connection.prepare_cached("INSERT INTO log (record) VALUES (?1)")?.execute([&RECORD[..]])?;
+        connection.prepare_cached("INSERT INTO log (record) VALUES (?1)")?.execute([RECORD])?;
         count += u32::from(start.elapsed() < time);
     }
     Ok(f64::from(count) / time.as_secs_f64())
@@ -139,10 +139,10 @@ fn takeover(bench: &Bench<'_>) -> Result<f64> {
     let mut owner = Member::start(&dir, 0)?;
     let engine = Engine::open(Config::new(&dir).shared())?;
     let partition = engine.partition("0")?;
-    partition.append_blocking(&RECORD)?;
+    partition.append_blocking(RECORD)?;
     let start = Instant::now();
     owner.0.kill()?;
-    while partition.append_blocking(&RECORD).is_err() || engine.is_guest() {
+    while partition.append_blocking(RECORD).is_err() || engine.is_guest() {
         engine.ended().map_or(Ok(()), Err)?;
     }
     let took = start.elapsed();

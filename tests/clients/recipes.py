@@ -345,7 +345,7 @@ def a_second_worker_is_told_what_to_do(site):
     second = site.start("accounts.py", "serve", site.store)
     second.is_ended = True
     assert second.process.wait() == 1
-    assert re.search("LockedError: .* one worker with threads", said := second.err.read_text()), said
+    assert re.search("LockedError: .* open the log as shared", said := second.err.read_text()), said
 
 
 def main():

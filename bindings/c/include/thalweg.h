@@ -543,7 +543,7 @@ void thalweg_record_free(ThalwegRecord *record);
 // reads them all into memory before it returns.
 ThalwegStatus thalweg_last(const ThalwegPartition *partition, size_t count, ThalwegReader **reader);
 
-// Whether another process owns this shared log. Once it is false, it stays so.
+// 1 if another process owns this shared log, and otherwise 0. Once it is 0, it stays so.
 int thalweg_is_guest(const ThalwegLog *log);
 
 // Calls `callback` with the name of each partition, in order.

@@ -50,8 +50,7 @@ class Shared(Case):
             for _ in range(9):
                 orders.append("order")
             for name, offset, start in ("billing", 7, 0), ("shipping", 4, 4):
-                reader = thalweg.open_named_reader(self.data, "orders", self.folder / "positions", name, offset)
-                with reader:
+                with thalweg.open_named_reader(self.data, "orders", self.folder / "positions", name, offset):
                     self.python(guide("Trim what was consumed"))
                 self.assertEqual(next(iter(orders.read())).offset, start)
 

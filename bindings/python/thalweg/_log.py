@@ -112,7 +112,8 @@ def open(
     raises UnavailableError if it cannot see the store. A directory that has a log opens as usual.
     """
     try:
-        return Log(finish(_opening(directory, store, recover, small, read_only, share_tail, shared, settings)))
+        opening = _opening(directory, store, recover, small, read_only, share_tail, shared, settings)
+        return Log(finish(opening))
     finally:
         _warnings.forward()
 

@@ -70,10 +70,13 @@ pub struct Engine {
     commit: CommitChoice,
     tier: ProcessLocal<Option<Box<dyn OwnedTier>>>,
     /// The thread of a shared log, which owns the real engine, if this process has one.
-    member: ProcessLocal<Option<(Arc<Member>, JoinHandle<Result<(), AppendError>>)>>,
+    member: ProcessLocal<Option<(Arc<Member>, MemberThread)>>,
     // Declared last, so that the lock and the cores are released after the threads have ended.
     _held: Option<(Arc<DirLock>, pin::Claim, Allotment)>,
 }
+
+/// It ends with the result of the close.
+type MemberThread = JoinHandle<Result<(), AppendError>>;
 
 struct Starting {
     thread: JoinHandle<()>,
@@ -198,7 +201,7 @@ impl Engine {
         Engine::of(log, Vec::new(), Vec::new(), chosen, CommitChoice::unused(REASON, true))
     }
 
-    pub(super) fn join_member(&mut self, member: Arc<Member>, thread: JoinHandle<Result<(), AppendError>>) {
+    pub(super) fn join_member(&mut self, member: Arc<Member>, thread: MemberThread) {
         exit::register(&self.log, Some(member.clone()));
         *self.member = Some((member, thread));
     }

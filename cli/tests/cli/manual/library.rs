@@ -132,6 +132,15 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+fn several_processes(dir: &Path) -> Result<(), Box<dyn Error>> {
+    use thalweg::{Config, Engine, PartitionConfig};
+
+    let log = Engine::open(Config::new(dir).shared())?; // in every process
+    log.open_or_create("orders", PartitionConfig::default())?.append("buy 5").wait()?;
+
+    Ok(log.close()?)
+}
+
 fn many_partitions(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
 
@@ -198,7 +207,8 @@ fn rust_examples_run_twice_on_one_directory() {
         readme(dir.path()).expect("the README example runs");
         guide(dir.path()).expect("the library guide runs");
         sync_on_demand(dir.path()).expect("the example of a linger runs");
-        many_partitions(other.path()).expect("the example of many partitions runs");
+        several_processes(&other.path().join("shared")).expect("the example of a shared log runs");
+        many_partitions(&other.path().join("many")).expect("the example of many partitions runs");
     }
     let engine = thalweg::Engine::open(thalweg::Config::new(dir.path())).expect("the log opens");
     let count = |name| {

@@ -17,6 +17,7 @@ use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
 use crate::wal::control::Control;
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each append an allocation")]
 pub(super) enum Task {
     Append(AppendRequest),
     Atomic(Box<AtomicRequest>),
