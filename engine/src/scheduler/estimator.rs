@@ -37,8 +37,10 @@ const COMMITS_FILL: f64 = 0.65;
 const LIMITS_MIN: [f64; 2] = [50.0, (1 << 20) as f64];
 /// Limits are raised at most once in this time, ns.
 const PERIOD_NS: u64 = SECOND_NS / 4;
-/// A limit is raised if requests waited for it in this share of a period, by [`Resource`].
-const WAITED_MIN: [f64; 2] = [0.125, 0.33];
+/// A limit is raised if requests waited for it in this share of a period.
+const WAITED_MIN: f64 = 0.125;
+/// The same for a bandwidth at which the device has been congested, and probably would be again.
+const WAITED_MIN_MET: f64 = 0.33;
 /// The first raise after congestion. Each further one is twice as large.
 const RAISE_MIN: f64 = 0.125;
 /// The largest raise, by [`Resource`]. Commits wait for operations, so that limit must recover quickly. A
@@ -343,7 +345,9 @@ impl Estimator {
             let at = resource as usize;
             let (limit, evidence) = (&mut self.learned.limits[at], &mut self.evidence[at]);
             let is_filled = resource == Resource::Bytes && commit_rate >= COMMITS_FILL * *limit;
-            let has_waits = period.waited_ns[at] as f64 >= WAITED_MIN[at] * period_ns;
+            let is_met = resource == Resource::Bytes && evidence.holds_since.is_some();
+            let waited_min = if is_met { WAITED_MIN_MET } else { WAITED_MIN };
+            let has_waits = period.waited_ns[at] as f64 >= waited_min * period_ns;
             let is_too_low = (is_filled && is_minority(period.slow_commits))
                 || (has_waits && is_minority(period.delayed_commits));
             if is_too_low && evidence.allows_raise(now) && stated[at] == 0 {

@@ -107,6 +107,22 @@ fn a_bandwidth_that_is_far_too_low_is_corrected_while_requests_wait_for_it() {
 }
 
 #[test]
+fn short_waits_raise_a_bandwidth_only_if_it_was_never_met() {
+    for is_met in [false, true] {
+        let mut device = Device::new();
+        if is_met {
+            device.commit(2000, 10 * MS, 20 * MS, 1_000_000);
+        }
+        let before = device.limits().1;
+        for _ in 0..100 {
+            device.wait_for(Resource::Bytes, 10);
+            device.commit(40, 10 * MS, MS, 4096);
+        }
+        assert_eq!(device.limits().1 > before, !is_met, "{:?}", device.limits());
+    }
+}
+
+#[test]
 fn a_limit_is_established_only_when_it_has_held_for_a_second() {
     let mut device = Device::new();
     let is_established = |device: &Device| device.estimator.estimate([0; 2]).is_established;
