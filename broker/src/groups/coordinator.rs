@@ -7,9 +7,8 @@ use kafka_protocol::ResponseError;
 use thalweg_io::mutex::unpoisoned;
 use uuid::Uuid;
 
-use super::offsets::Committed;
-use super::pending::{self, PENDING};
-use super::store::{OFFSET, load, parse_offset_key, write_all};
+use super::recovery::read_offsets;
+use super::store::{load, write_all};
 use super::table::{Groups, Shared};
 use crate::metadata::{Change, CommitError, Found, Journal, JournalError};
 use crate::topology::partition_of;
@@ -86,20 +85,10 @@ impl Groups {
 
     /// The keys of the offsets, committed or pending, whose topic's name now belongs to another topic.
     fn offsets_of_replaced_topics(&self, found: &Found) -> Result<BTreeSet<String>, JournalError> {
-        let mut keys = BTreeSet::new();
-        for prefix in [OFFSET, PENDING] {
-            for (key, committed) in found.read::<Committed>(prefix)? {
-                let place = match prefix {
-                    OFFSET => parse_offset_key(&key).map(|(place, _)| place),
-                    _ => pending::parse_key(&key).map(|(_, place, _)| place),
-                };
-                let topic = place.and_then(|(topic, _)| self.shared.topics().find(&topic));
-                if topic.is_some_and(|(id, _)| !committed.is_of(id)) {
-                    keys.insert(format!("{prefix}{key}"));
-                }
-            }
-        }
-        Ok(keys)
+        let replaced = read_offsets(found)?.into_iter().filter(|(_, topic, offset)| {
+            self.shared.topics().find(topic).is_some_and(|(id, _)| !offset.is_of(id))
+        });
+        Ok(replaced.map(|(key, ..)| key).collect())
     }
 
     /// Takes over the groups of a partition, unless its leadership has ended meanwhile.

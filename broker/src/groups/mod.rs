@@ -28,7 +28,7 @@ mod table;
 pub(crate) use consumer::Topics;
 pub use lag::{is_forwarder, lag};
 pub(crate) use pending::PENDING;
-pub(crate) use recovery::{drop_pending, reconcile, topic_of_offset_key};
+pub(crate) use recovery::{add_topic_ids, drop_pending, reconcile, topic_of_offset_key};
 pub(crate) use requests::sync_again;
 pub(crate) use requests::{find_coordinator, join_refused};
 pub(crate) use store::group_of_key;

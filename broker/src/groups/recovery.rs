@@ -1,6 +1,9 @@
-//! What a recovery from the object store changes in the groups' records.
+//! What a recovery from the object store, or the founding of a cluster, changes in the groups' records.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use uuid::Uuid;
 
 use super::consumer;
 use super::group::Snapshot;
@@ -46,6 +49,33 @@ pub(crate) fn reconcile(
         found.put(records.emptied(&id, now_ms));
     }
     Ok(())
+}
+
+/// Gives each offset, committed or pending, the id of its topic, which a single broker does not store.
+pub(crate) fn add_topic_ids(
+    found: &mut Found,
+    id_of: impl Fn(&str) -> Option<Uuid>,
+) -> Result<(), JournalError> {
+    for (key, topic, mut offset) in read_offsets(found)? {
+        offset.topic_id = offset.topic_id.or_else(|| id_of(&topic));
+        found.put(Change::put(key, &offset));
+    }
+    Ok(())
+}
+
+/// Each offset, committed or pending, with its key and its topic.
+pub(super) fn read_offsets(found: &Found) -> Result<Vec<(String, Arc<str>, Committed)>, JournalError> {
+    let mut all = Vec::new();
+    for prefix in [OFFSET, PENDING] {
+        for (key, offset) in found.read::<Committed>(prefix)? {
+            let place = match prefix {
+                OFFSET => parse_offset_key(&key).map(|(place, _)| place),
+                _ => pending::parse_key(&key).map(|(_, place, _)| place),
+            };
+            all.extend(place.map(|(topic, _)| (format!("{prefix}{key}"), topic, offset)));
+        }
+    }
+    Ok(all)
 }
 
 /// Drops the offsets of open transactions.

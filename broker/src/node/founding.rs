@@ -16,6 +16,7 @@ use tokio::task::unconstrained;
 
 use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord, stored_defaults};
 use crate::config::{BrokerConfig, ConfigError};
+use crate::groups::add_topic_ids;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key, terms};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::defaults::refuse_new_repair;
@@ -76,6 +77,8 @@ pub(super) fn found_cluster(
     let defaults = stated.as_ref().unwrap_or(configured).topic_defaults.clone();
     let new_defaults = DefaultsChange::new(&metadata, &metadata, &defaults);
     let topics = values.read::<TopicRecord>(KEYS).map_err(BrokerError::from)?;
+    let ids = HashMap::<_, _>::from_iter(topics.iter().map(|(name, topic)| (name.as_str(), topic.id)));
+    add_topic_ids(&mut values, |name| ids.get(name).copied()).map_err(BrokerError::from)?;
     changes.extend(topics.into_iter().filter_map(|(name, topic)| new_defaults.keep_retention(&name, topic)));
     changes.extend(
         values.take_where(|key| key.starts_with(terms::ALL)).into_iter().map(|it| Change::delete(it.key)),

@@ -144,6 +144,27 @@ fn a_recreated_topic_does_not_inherit_committed_offsets() {
 }
 
 #[test]
+fn a_recreated_topic_does_not_inherit_offsets_from_before_the_cluster() {
+    simulate(single(), async |old| {
+        for topic in ["kept", "recreated"] {
+            old.create_topic(topic, 1, DISKLESS).await;
+            old.produce(topic, 0, &["old"; 3]).await;
+            old.commit_offset("group", topic, 0, 2).await.unwrap();
+        }
+        old.stop(1).await;
+        old.setup.replace(cluster());
+        old.bring_up().await;
+        upload().await;
+        delete(&old, "recreated").await;
+        old.create_topic("recreated", 1, DISKLESS).await;
+        old.produce("recreated", 0, &["new"; 3]).await;
+        let new = lose_disks(&old).await;
+        assert_eq!(new.committed_offset("group", "recreated", 0).await, Ok(-1));
+        assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
+    });
+}
+
+#[test]
 fn offsets_survive_a_loss_right_after_cluster_init() {
     simulate(single(), async |old| {
         old.create_topic("t", 1, DISKLESS).await;
