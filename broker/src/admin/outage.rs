@@ -7,7 +7,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use thalweg_cluster::node::Problem;
-use thalweg_remote::store::{Failure, StoreStats};
+use thalweg_remote::store::{Failure, Operation, StoreStats};
 use tokio::time::{Instant, sleep};
 
 use crate::services::Broker;
@@ -23,6 +23,13 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 struct Attempts {
     responses: u64,
     failures: u64,
+    /// The failures that were writes.
+    failed_writes: u64,
+}
+
+/// The writes to the store that have failed since startup, retries included.
+pub(crate) fn failed_writes(broker: &Broker) -> u64 {
+    Attempts::of(broker).failed_writes
 }
 
 impl Attempts {
@@ -37,15 +44,19 @@ impl Attempts {
     }
 
     fn add(&mut self, stats: &StoreStats) {
-        for operation in stats.operations.values() {
-            self.responses += operation.latency_us.len();
-            for (failure, count) in &operation.failures {
+        for (operation, stats) in &stats.operations {
+            let is_write = matches!(operation, Operation::Create | Operation::Multipart);
+            self.responses += stats.latency_us.len();
+            for (failure, count) in &stats.failures {
                 match failure {
                     // These concern one object.
                     Failure::NotFound | Failure::Short | Failure::Damaged | Failure::Archived => {
                         self.responses += count
                     }
-                    _ => self.failures += count,
+                    _ => {
+                        self.failures += count;
+                        self.failed_writes += count * u64::from(is_write);
+                    }
                 }
             }
         }
@@ -97,8 +108,8 @@ mod tests {
     fn check(samples: &[(u64, u64, u64, Option<u64>)]) {
         let (mut detector, start) = (Detector::default(), Instant::now());
         for &(second, responses, failures, want) in samples {
-            let found =
-                detector.sample(Attempts { responses, failures }, start + Duration::from_secs(second));
+            let attempts = Attempts { responses, failures, failed_writes: 0 };
+            let found = detector.sample(attempts, start + Duration::from_secs(second));
             assert_eq!(found.map(|it| it.as_secs()), want, "at second {second}");
         }
     }

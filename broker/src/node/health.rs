@@ -9,6 +9,7 @@ use thalweg_remote::store::StoreFuture;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
+use crate::admin::failed_writes;
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
 use crate::metadata::{LOG_STARTS, PARTITION, terms};
@@ -100,7 +101,7 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
     };
     let probing = async {
         if let (Ok(node), Some(tiering)) = (broker.topology.node(), &broker.history) {
-            probe_store(node, tiering).await;
+            probe_store(broker, node, tiering).await;
         }
     };
     tokio::join!(sampling, probing, keep_time(broker));
@@ -109,14 +110,15 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
 /// An idle node probes too, or an outage of the store would seem to be the busy nodes' fault.
 ///
 /// Writes cost more than reads. A node proves that it can write after its start, which may have brought new
-/// credentials, and when a peer begins to fail, which shows whether that fault is shared.
-async fn probe_store(node: &Node, tiering: &History) {
+/// credentials, after one of its writes has failed, and when a peer begins to fail, which shows whether that
+/// fault is shared.
+async fn probe_store(broker: &Broker, node: &Node, tiering: &History) {
     let store = &*tiering.raw_store();
-    let (mut must_write, mut had_failing_peer) = (true, false);
+    let (mut must_write, mut had_failing_peer, mut failures_before) = (true, false, 0);
     loop {
-        let has_failing_peer = node.has_peer_with(Problem::Store);
-        must_write |= has_failing_peer && !had_failing_peer;
-        had_failing_peer = has_failing_peer;
+        let (has_failing_peer, failures) = (node.has_peer_with(Problem::Store), failed_writes(broker));
+        must_write |= (has_failing_peer && !had_failing_peer) || failures > failures_before;
+        (had_failing_peer, failures_before) = (has_failing_peer, failures);
         // A node that has started during an outage must not answer its own roll call.
         let serves = !node.is_isolated() && tiering.freshness.as_ref().is_some_and(|it| it.is_running());
         let probe = Box::pin(roll_call::probe(store, serves));

@@ -40,6 +40,23 @@ fn a_rollout_stops_at_a_node_that_cannot_reach_the_store_or_write_to_it() {
 }
 
 #[test]
+fn a_running_node_that_can_only_read_the_store_hands_over() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        sim.create_topic("t", 3, &[("storage.mode", "diskless")]).await;
+        sim.slowest_write("t", 3000).await;
+        store::set_read_only(&[sim.address(3)]);
+        assert!(sim.slowest_write("t", 10_000).await.as_secs() < 10);
+        let node = sim.status(1).await.unwrap().nodes.remove(2);
+        assert!(
+            node.is_demoted && node.leaders == 0 && node.problems[0].contains("cannot write"),
+            "{node:?}"
+        );
+        store::set_read_only(&[]);
+        sim.healthy().await;
+    });
+}
+
+#[test]
 fn a_store_that_denies_the_writes_of_all_nodes_does_not_stop_a_rollout() {
     simulate(Setup::cluster(3).with_store(), async |sim| {
         store::set_read_only(&[1, 2, 3].map(|node| sim.address(node)));
