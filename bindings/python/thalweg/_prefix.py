@@ -34,6 +34,9 @@ class PrefixReader(BaseReader):
     An exception with a `partition` stops only that one. It comes again until its cause has passed, or `seek`
     has moved that partition. OutOfRangeError means missed records or tombstones, and ConflictError a
     rollback.
+
+    With a name, reading and `store` sync the position every 100 ms on the caller's thread, also in an event
+    loop.
     """
 
     def __init__(self, native: _native.PrefixReader) -> None:

@@ -51,7 +51,8 @@ pub struct TierConfig {
     pub read_bytes_per_core_s: u64,
     /// The most bytes on disk that may wait for upload. Backpressure on producers starts at 95%.
     pub backlog_bytes_max: u64,
-    /// The grace period before an unreferenced object is deleted, so that its readers can finish.
+    /// The grace period before an unreferenced object is deleted, so that its readers can finish. It begins
+    /// again when a single broker, or every voter of a cluster, has restarted.
     pub gc_grace_ms: u64,
     /// How often retention, merging, compaction and garbage collection look for work in the store.
     pub check_interval_ms: u64,
