@@ -229,6 +229,8 @@ pub(super) struct Estimator {
     sample: Tally,
     period: Tally,
     was_congested: bool,
+    /// Whether the device was ever congested at its bandwidth. Unlike the evidence, this is not forgotten.
+    has_met_bandwidth: bool,
     evidence: [Evidence; 2],
 }
 
@@ -317,6 +319,7 @@ impl Estimator {
         if std::mem::replace(&mut self.was_congested, is_congested) && is_congested {
             self.learned.limits[at] = rates[at].max(LIMITS_MIN[at]);
             self.evidence[at].congested(rates[at], now);
+            self.has_met_bandwidth |= is_bandwidth;
         }
         let has_slow_commits = 4 * sample.slow_commits >= sample.commits;
         if sample.is_busy(now) && has_slow_commits && is_reached(self, resource) {
@@ -345,7 +348,7 @@ impl Estimator {
             let at = resource as usize;
             let (limit, evidence) = (&mut self.learned.limits[at], &mut self.evidence[at]);
             let is_filled = resource == Resource::Bytes && commit_rate >= COMMITS_FILL * *limit;
-            let is_met = resource == Resource::Bytes && evidence.holds_since.is_some();
+            let is_met = resource == Resource::Bytes && self.has_met_bandwidth;
             let waited_min = if is_met { WAITED_MIN_MET } else { WAITED_MIN };
             let has_waits = period.waited_ns[at] as f64 >= waited_min * period_ns;
             let is_too_low = (is_filled && is_minority(period.slow_commits))

@@ -112,6 +112,7 @@ fn short_waits_raise_a_bandwidth_only_if_it_was_never_met() {
         let mut device = Device::new();
         if is_met {
             device.commit(2000, 10 * MS, 20 * MS, 1_000_000);
+            device.commit(FORGET_NS / MS + 1000, 10 * MS, MS, 4096);
         }
         let before = device.limits().1;
         for _ in 0..100 {
