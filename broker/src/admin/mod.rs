@@ -24,6 +24,6 @@ mod server;
 mod survey;
 mod transactions;
 
-pub(crate) use outage::failed_writes;
+pub(crate) use outage::refused_writes;
 pub(crate) use peers::Reporter;
 pub(crate) use server::Admin;

@@ -23,13 +23,13 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 struct Attempts {
     responses: u64,
     failures: u64,
-    /// The failures that were writes.
-    failed_writes: u64,
+    /// The failures that were writes to which the store denied access.
+    refused_writes: u64,
 }
 
-/// The writes to the store that have failed since startup, retries included.
-pub(crate) fn failed_writes(broker: &Broker) -> u64 {
-    Attempts::of(broker).failed_writes
+/// The writes to which the store has denied access since startup.
+pub(crate) fn refused_writes(broker: &Broker) -> u64 {
+    Attempts::of(broker).refused_writes
 }
 
 impl Attempts {
@@ -45,7 +45,6 @@ impl Attempts {
 
     fn add(&mut self, stats: &StoreStats) {
         for (operation, stats) in &stats.operations {
-            let is_write = matches!(operation, Operation::Create | Operation::Multipart);
             self.responses += stats.latency_us.len();
             for (failure, count) in &stats.failures {
                 match failure {
@@ -53,11 +52,11 @@ impl Attempts {
                     Failure::NotFound | Failure::Short | Failure::Damaged | Failure::Archived => {
                         self.responses += count
                     }
-                    _ => {
-                        self.failures += count;
-                        self.failed_writes += count * u64::from(is_write);
-                    }
+                    _ => self.failures += count,
                 }
+            }
+            if matches!(operation, Operation::Create | Operation::Multipart) {
+                self.refused_writes += stats.failures.get(&Failure::Refused).unwrap_or(&0);
             }
         }
     }
@@ -108,7 +107,7 @@ mod tests {
     fn check(samples: &[(u64, u64, u64, Option<u64>)]) {
         let (mut detector, start) = (Detector::default(), Instant::now());
         for &(second, responses, failures, want) in samples {
-            let attempts = Attempts { responses, failures, failed_writes: 0 };
+            let attempts = Attempts { responses, failures, refused_writes: 0 };
             let found = detector.sample(attempts, start + Duration::from_secs(second));
             assert_eq!(found.map(|it| it.as_secs()), want, "at second {second}");
         }

@@ -9,7 +9,7 @@ use thalweg_remote::store::StoreFuture;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::admin::failed_writes;
+use crate::admin::refused_writes;
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
 use crate::metadata::{LOG_STARTS, PARTITION, terms};
@@ -110,15 +110,16 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
 /// An idle node probes too, or an outage of the store would seem to be the busy nodes' fault.
 ///
 /// Writes cost more than reads. A node proves that it can write after its start, which may have brought new
-/// credentials, after one of its writes has failed, and when a peer begins to fail, which shows whether that
-/// fault is shared.
+/// credentials, after the store has refused one of its writes, and when a peer begins to fail, which shows
+/// whether that fault is shared. Throttled and slow writes start no probe, or the busiest node would be
+/// blamed for them.
 async fn probe_store(broker: &Broker, node: &Node, tiering: &History) {
     let store = &*tiering.raw_store();
-    let (mut must_write, mut had_failing_peer, mut failures_before) = (true, false, 0);
+    let (mut must_write, mut had_failing_peer, mut refusals_before) = (true, false, 0);
     loop {
-        let (has_failing_peer, failures) = (node.has_peer_with(Problem::Store), failed_writes(broker));
-        must_write |= (has_failing_peer && !had_failing_peer) || failures > failures_before;
-        (had_failing_peer, failures_before) = (has_failing_peer, failures);
+        let (has_failing_peer, refusals) = (node.has_peer_with(Problem::Store), refused_writes(broker));
+        must_write |= (has_failing_peer && !had_failing_peer) || refusals > refusals_before;
+        (had_failing_peer, refusals_before) = (has_failing_peer, refusals);
         // A node that has started during an outage must not answer its own roll call.
         let serves = !node.is_isolated() && tiering.freshness.as_ref().is_some_and(|it| it.is_running());
         let probe = Box::pin(roll_call::probe(store, serves));

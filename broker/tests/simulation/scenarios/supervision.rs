@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use kafka_protocol::ResponseError::NetworkException;
+use thalweg_remote::store::{Failure, Operation};
 
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
@@ -54,6 +55,31 @@ fn a_running_node_that_can_only_read_the_store_hands_over() {
         store::set_read_only(&[]);
         sim.healthy().await;
     });
+}
+
+#[test]
+fn a_busy_node_is_not_blamed_for_writes_that_fail_everywhere() {
+    for failure in [None, Some(Failure::Throttled), Some(Failure::Refused)] {
+        simulate(Setup::cluster(3).with_store(), async move |sim| {
+            sim.create_topic("t", 1, &[("storage.mode", "diskless")]).await;
+            sim.produce("t", 0, &["before"]).await;
+            pass(3000).await;
+            match failure {
+                Some(failure) => store::refuse(Operation::Create, failure, |_| true),
+                None => store::set_delay_ms(Operation::Create, 25_000),
+            }
+            let watching = async {
+                for _ in 0..30 {
+                    pass(1000).await;
+                    let nodes = sim.status(1).await.unwrap().nodes;
+                    assert!(nodes.iter().all(|it| !it.is_demoted), "{failure:?}: {nodes:?}");
+                }
+            };
+            let mut producer = Producer::plain(&sim);
+            let (sent, ()) = tokio::join!(producer.send("t", 0, &["during"]), watching);
+            assert!(sent.is_err(), "{failure:?}");
+        });
+    }
 }
 
 #[test]
