@@ -34,7 +34,8 @@ pub(super) struct Committed {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_ms: Option<u64>,
     /// Only in a cluster. Its topics are in another log, so a coordinator can miss that one was
-    /// deleted and created again.
+    /// deleted and created again. An offset that an older release's `cluster init` has taken over has none
+    /// until its next commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) topic_id: Option<Uuid>,
 }

@@ -27,8 +27,8 @@ pub struct MaintenanceConfig {
     /// time rewrites shared segments and replaces the WAL files more often.
     pub purge_within_ms: u64,
     /// The scrub reads and checks every segment once in this period, and also the log's objects in an object
-    /// store. To bound the cost, it reads at most eight objects a minute, so a large store takes longer. 0
-    /// turns it off.
+    /// store. To bound the cost, it reads at most eight objects a minute by default, so a large store takes
+    /// longer. 0 turns it off.
     pub scrub_period_ms: u64,
     /// The memory that a shard uses to locate records in segments. Beyond it, older locations move to index
     /// files. A shard with many active partitions takes up to 2 KiB for each. `auto` is 16 MiB, or less under
