@@ -190,6 +190,9 @@ def a_group_catches_up(campaign, dice):
     admin = AdminClient(campaign.client)
     admin.describe_consumer_groups([group], request_timeout=5)[group].exception()
     for it in consumers:
+        # A close that finds an assignment in its queue can hang with the GIL (librdkafka's issue 4884).
+        it.unsubscribe()
+        it.poll(0.1)
         it.close()
 
 
