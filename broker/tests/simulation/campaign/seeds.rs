@@ -39,7 +39,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "AnyStoreAdmitted",
-        seed: 879,
+        seed: 4916,
         plant: || broker::plant(Some(broker::Planted::AnyStoreAdmitted)),
         can_show: |plan| {
             plan.faults.len() == 4
@@ -55,7 +55,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RestoredReplicaTrusted",
-        seed: 26036,
+        seed: 28828,
         plant: || cluster::plant(Some(cluster::Planted::RestoredReplicaTrusted)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
@@ -69,7 +69,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RecoveryTrustsEarlierCommit",
-        seed: 951,
+        seed: 103,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
         can_show: |plan| {
             plan.kind == Kind::Single
