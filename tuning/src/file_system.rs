@@ -117,9 +117,8 @@ pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
 
 pub(crate) fn pre_written(host: &Host) -> Result<Finding, Unseen> {
     let Some(files) = host.answers.written else {
-        let how = "there is no log yet, or its file system does not report extents; the engine \
-            preallocates its files";
-        return Ok(Finding::pass("no log to look at", how));
+        let how = "the log is small or does not exist yet, or its file system does not report extents";
+        return Ok(Finding::pass("no full-size WAL file", how));
     };
     let missing = files.len.saturating_sub(files.written);
     if missing == 0 || missing < files.len / MISSING_PART {
