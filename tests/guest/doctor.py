@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 import container
-from faults import CONFIG, FAULTS, PREPARE, QUEUE, RIGHT, SETTINGS, WRONG, put
+from faults import CONFIG, FAULTS, LARGE_CACHE, PREPARE, QUEUE, RIGHT, SETTINGS, WRONG, put
 from machine import Guest, installed, program_of_host
 
 HERE = Path(__file__).resolve().parent
@@ -196,7 +196,7 @@ def start(home, thalweg):
     profile = json.loads((TUNING / "seccomp.json").read_text())
     return Guest(home, programs, {
         "/etc/thalweg.toml": CONFIG,
-        "/container/thalweg.toml": CONFIG,
+        "/container/thalweg.toml": CONFIG + LARGE_CACHE,
         "/etc/model": "Amazon Elastic Block Store",
         "/etc/systemd/system/thalweg.service": (TUNING / "thalweg.service").read_text(),
         KEPT["sysctl.conf"]: "vm.vfs_cache_pressure = 100\n",

@@ -3,8 +3,11 @@
 from typing import NamedTuple
 
 CONFIG = "commit.strategy = \"dsync\"\nwal.file_bytes = 4194304\n"
+#: The default cache shrinks to fit a memory limit.
+LARGE_CACHE = "cache.bytes = 67108864"
 QUEUE = "/sys/block/nvme0n1/queue"
-CORE = "/sys/devices/system/cpu/cpu2"
+#: Of the two cores that doctor may use, the shard takes this one, which the disk interrupts.
+CORE = "/sys/devices/system/cpu/cpu3"
 HUGE = "/sys/kernel/mm/transparent_hugepage"
 CLOCK = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
 
@@ -14,7 +17,7 @@ SETTINGS = [
     ("write-back-throttling", f"{QUEUE}/wbt_lat_usec", "2000", "0", "off"),
     ("completion-core", f"{QUEUE}/rq_affinity", "1", "0", "wherever the interrupt is"),
     ("io-timeout", f"{QUEUE}/io_timeout", "3600000", "30000", "nvme0n1: 30 s"),
-    ("frequency", f"{CORE}/cpufreq/scaling_governor", "performance", "schedutil", "schedutil on 2"),
+    ("frequency", f"{CORE}/cpufreq/scaling_governor", "performance", "schedutil", "schedutil on 3"),
     ("idle-states", f"{CORE}/cpuidle/state2/disable", "1", "0", "C2 allowed"),
     ("huge-pages", f"{HUGE}/enabled", "madvise", "never", "never"),
     ("huge-page-defrag", f"{HUGE}/defrag", "madvise", "always", "always"),
@@ -43,7 +46,8 @@ for core in /sys/devices/system/cpu/cpu?; do
     echo performance > $core/cpufreq/scaling_governor
     echo 1 > $core/cpuidle/state2/disable
 done
-THALWEG_DATA_DIR=/nvme/log THALWEG_CONFIG=/etc/thalweg.toml thalweg log create a
+{{ cat /etc/thalweg.toml; echo 'prepare_log = true'; }} > /run/prepared.toml
+THALWEG_DATA_DIR=/nvme/log THALWEG_CONFIG=/run/prepared.toml thalweg log create a
 """
 
 
@@ -86,7 +90,8 @@ FAULTS = [
         thalweg() { setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock /usr/bin/thalweg "$@"; }"""),
     Fault("open-files", "1024", "ulimit -Sn 1024"),
     Fault("cpu-quota", "1.0 cores", in_group("cpu.max", "100000 100000")),
-    Fault("memory-limit", "32 MiB", in_group("memory.max", 32 << 20), verdict="fail"),
+    Fault("memory-limit", "32 MiB", f"""echo '{LARGE_CACHE}' > /run/large.toml
+        export THALWEG_CONFIG=/run/large.toml; {in_group("memory.max", 32 << 20)}""", verdict="fail"),
     Fault("io-limit", "wbps=1073741824", in_group("io.max", "$(cat /sys/block/nvme0n1/dev) wbps=1073741824")),
     # Behind the file system. Busybox has a command of that name, which can do less.
     Fault("neighbours", "written per second", """setsid taskset -c 0 sh -c '
