@@ -197,6 +197,6 @@ mod tests {
         fake.answers.written = Some(Written { len: 64 << 20, written: 32 << 20 });
         fake.expect("pre-written", Warn, "32 MiB of 64 MiB missing");
         fake.answers.written = None;
-        fake.expect("pre-written", Pass, "no log");
+        fake.expect("pre-written", Pass, "no full-size WAL file");
     }
 }
