@@ -124,43 +124,41 @@ fn a_member_that_runs_on_cannot_commit_its_old_position() {
     }
 }
 
+async fn commit_to_two_topics(sim: &Sim) {
+    for topic in ["kept", "recreated"] {
+        sim.create_topic(topic, 1, DISKLESS).await;
+        sim.produce(topic, 0, &["old"; 3]).await;
+        sim.commit_offset("group", topic, 0, 2).await.unwrap();
+    }
+}
+
 /// The group's partition is loaded as it was before the deletion, as after a failover that lost that write.
+async fn recreate_one_and_check_offsets(old: &Sim) {
+    upload().await;
+    delete(old, "recreated").await;
+    old.create_topic("recreated", 1, DISKLESS).await;
+    old.produce("recreated", 0, &["new"; 3]).await;
+    let new = lose_disks(old).await;
+    assert_eq!(new.committed_offset("group", "recreated", 0).await, Ok(-1));
+    assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
+}
+
 #[test]
 fn a_recreated_topic_does_not_inherit_committed_offsets() {
     simulate(cluster(), async |old| {
-        for topic in ["kept", "recreated"] {
-            old.create_topic(topic, 1, DISKLESS).await;
-            old.produce(topic, 0, &["old"; 3]).await;
-            old.commit_offset("group", topic, 0, 2).await.unwrap();
-        }
-        upload().await;
-        delete(&old, "recreated").await;
-        old.create_topic("recreated", 1, DISKLESS).await;
-        old.produce("recreated", 0, &["new"; 3]).await;
-        let new = lose_disks(&old).await;
-        assert_eq!(new.committed_offset("group", "recreated", 0).await, Ok(-1));
-        assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
+        commit_to_two_topics(&old).await;
+        recreate_one_and_check_offsets(&old).await;
     });
 }
 
 #[test]
 fn a_recreated_topic_does_not_inherit_offsets_from_before_the_cluster() {
     simulate(single(), async |old| {
-        for topic in ["kept", "recreated"] {
-            old.create_topic(topic, 1, DISKLESS).await;
-            old.produce(topic, 0, &["old"; 3]).await;
-            old.commit_offset("group", topic, 0, 2).await.unwrap();
-        }
+        commit_to_two_topics(&old).await;
         old.stop(1).await;
         old.setup.replace(cluster());
         old.bring_up().await;
-        upload().await;
-        delete(&old, "recreated").await;
-        old.create_topic("recreated", 1, DISKLESS).await;
-        old.produce("recreated", 0, &["new"; 3]).await;
-        let new = lose_disks(&old).await;
-        assert_eq!(new.committed_offset("group", "recreated", 0).await, Ok(-1));
-        assert_eq!(new.committed_offset("group", "kept", 0).await, Ok(2));
+        recreate_one_and_check_offsets(&old).await;
     });
 }
 
