@@ -181,6 +181,10 @@ fn early_reader(bench: &Bench<'_>) -> Result<f64> {
 
 pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     let (mut one, mut two, time) = (start(bench, "one", 1)?, start(bench, "two", 2)?, bench.time());
+    if cfg!(feature = "peers") {
+        // SQLite does not wait for the lock when several processes switch a new database to its WAL.
+        together(&mut one[..1], Load::Sqlite, Duration::ZERO)?;
+    }
     let mut rounds = Vec::new();
     for _ in bench.rounds("processes") {
         let mut alone = |index: usize, load| together(&mut one[index..=index], load, time);
