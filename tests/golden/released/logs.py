@@ -113,15 +113,22 @@ def check_index_and_holes(binary, folder):
     assert {*map(has_hole, segments(binary, folder))} == {True}, f"a segment of {folder} has no hole"
 
 
+def kill_with_extended_file(binary):
+    """Where the large record lands, and whether its file is sealed before the kill, depends on timing."""
+    for folder in "killed", "backup":
+        shutil.rmtree(folder, ignore_errors=True)
+    run_writer("killed", range(RECORDS), is_killed=True)
+    wal_files = [Path("killed", it["file"]) for it in dump(binary, "killed") if it["kind"] == "wal_file"]
+    return any(it.stat().st_size > 1.5 * FILE_BYTES for it in wal_files)
+
+
 def make(binary, archive):
     assert not archive.exists(), "the data of a release never changes"
+    run_writer("closed", range(RECORDS), is_killed=False)
+    assert any(kill_with_extended_file(binary) for _ in range(20)), "no WAL file is extended"
     for folder in "closed", "killed":
-        run_writer(folder, range(RECORDS), folder == "killed")
-        items = dump(binary, folder)
-        promoted = [it["runs"] for it in items if it.get("segment_kind") == "promoted"]
+        promoted = [it["runs"] for it in dump(binary, folder) if it.get("segment_kind") == "promoted"]
         assert len(PARTITIONS) in promoted, f"{folder} has no scattered segment"
-    wal_files = [Path("killed", it["file"]) for it in items if it["kind"] == "wal_file"]
-    assert any(it.stat().st_size > 1.5 * FILE_BYTES for it in wal_files), "no WAL file is extended"
     with own_file_system("punched"):
         run_writer("punched", range(RECORDS), is_killed=False)
         index_and_punch(binary, "punched")
