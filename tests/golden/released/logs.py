@@ -41,11 +41,13 @@ def write(folder, offsets, is_killed):
     """Appends to the partitions in turn, and then one record that no WAL file holds."""
     # By default, a file with so many partitions is promoted only while the device is busy.
     promotion = {} if offsets.start else {"segment.promote_partitions_max": len(PARTITIONS) + 1}
-    with thalweg.open(folder, settings=SETTINGS | promotion) as log:
+    # A growing WAL begins with a short file, whose segment would have no record to delete.
+    preparation = {"prepare_log": True} if folder == "punched" and not offsets.start else {}
+    with thalweg.open(folder, settings=SETTINGS | promotion | preparation) as log:
         for offset in offsets:
             for name in PARTITIONS:
                 log.partition(name, create=True).append(value(name, offset), expected_offset=offset)
-            if folder == "punched" and offset % 30 == 15:
+            if folder == "punched" and (offset % 30 == 15 or offset == RECORDS - 1):
                 # Deleting these must free less than the rewrite of a segment needs.
                 log.partition("deleted", create=True).append(b"." * 140_000)
         log.partition("large", create=True).append(value("large", offsets.stop - RECORDS))
