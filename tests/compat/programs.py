@@ -50,10 +50,7 @@ C_RUNS = {
     "tiered": "",
 }
 #: The changelog's upgrade steps that these programs need: a file, its former text, and the new text.
-UPGRADE_STEPS = [
-    ("remote/examples/outbox.rs", ".strict()", ""),
-    ("docs/embed/rust.md", "orders.resume().wait()?.0", "orders.resume().wait()?.end.0"),
-]
+UPGRADE_STEPS: list[tuple[str, str, str]] = []
 #: The outbox ends with its input, maybe before it listens. This keeps the input open until its first line.
 UNTIL_A_LINE = ["bash", "-c", 'coproc "$@" 2>&1; head -n 1 <&"${COPROC[0]}"; exec {COPROC[1]}>&-; wait $!']
 RESULT = "Result<(), Box<dyn std::error::Error>>"
@@ -124,9 +121,14 @@ class Check:
         """The blocks that are whole programs, or parts of one, are among the examples."""
         pages = ["README.md", "docs/embed/rust.md", "docs/embed/raft.md"]
         readme, rust, raft = (blocks(self.release / page, "rust") for page in pages)
+        # These two open the log themselves.
+        imports = "use thalweg::{Config, Engine, PartitionConfig};\n"
+        shared, linger = imports + rust.pop(6), imports + rust.pop(3)
         for name, main, code, expected in [
             ("readme", "fn", "".join(readme), "hello"),
             ("rust_guide", "fn", "".join(rust[1:]), "another process has read offset 201"),
+            ("shared", "fn", shared, ""),
+            ("linger", "fn", linger, ""),
             ("raft_guide", "#[tokio::main] async fn", RAFT_LOG + raft[-1], ""),
         ]:
             source = self.release / f"{name}.rs"
@@ -140,19 +142,22 @@ class Check:
             self.run(program.name, [compiler, ["./program", "data"]], expected=C_RUNS[program.stem])
 
     def python(self) -> None:
-        hello, write, lookups, appender, read, consumer, service, frames, backup = blocks(
+        hello, write, lookups, appender, read, consumer, web, trim, service, frames, backup = blocks(
             self.release / "docs/embed/python.md", "python"
         )
         tiering = "".join(blocks(self.release / "docs/embed/tiering.md", "python"))
         producer = (self.release / "bindings/python/examples/producer.py").read_text()
         # Neither the producer nor the consumer ends by itself.
         consumer = f"{consumer}        break\nimport os; os._exit(0)"
+        request = 'import sys; print(application({"wsgi.input": sys.stdin.buffer}, print))\n'
+        positions = "import os; os.mkdir('positions')\n"
         programs = [
             ("hello", hello, "0 b'hello'"),
             ("shop", f"import thalweg\n{write}{read}{service}", "billed b'order 99'"),
             ("lookups", lookups, "[0, 1] [2, 1, 0]"),
             ("appender", appender, "100001"),
-            ("tiering", tiering, "b'101.25'\nb'101.25'"),
+            ("tiering", tiering, "b'101.25'\nb'101.25'\n1\nFalse []\n2\n[LostRange("),
+            ("shared", web + request + positions + trim, "200 OK []\n[b'0']"),
             ("queue", producer + consumer, "0 b'job 0 of producer"),
             ("backup", backup, "[b'before', b'restored']"),
         ]
