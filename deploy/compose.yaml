@@ -3,7 +3,7 @@
 name: thalweg
 
 x-node: &node
-  image: thalweg:0.3.0
+  image: thalweg:0.4.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s

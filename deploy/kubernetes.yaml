@@ -137,7 +137,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: thalweg
-          image: thalweg:0.3.0  # replace this with the image's name in your registry
+          image: thalweg:0.4.0  # replace this with the image's name in your registry
           command: [thalweg, serve]
           env:
             - { name: THALWEG_CONFIG, value: /etc/thalweg/config/thalweg.toml }
