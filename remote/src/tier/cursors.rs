@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::try_join_all;
-use thalweg::internal::PartitionExt;
+use thalweg::internal::{LogExt, PartitionExt};
 use thalweg::{Log, Offset, PartitionId};
+use thalweg_io::mutex::lock;
 
 use super::error::TierError;
 use super::manifest::catalog::{Catalog, PartitionEntry};
@@ -32,18 +34,30 @@ pub(crate) struct LocalCursors {
 }
 
 impl LocalCursors {
-    /// Reads the cursors again if any has changed.
-    pub(crate) async fn refresh(&mut self, log: &Log) -> Result<(), TierError> {
-        self.read(log).await.map_err(|error| TierError::Cursors(error.to_string()))
+    /// The log's present cursors. They are read again only if any has changed.
+    pub(crate) async fn of(log: &Log) -> Result<Arc<LocalCursors>, TierError> {
+        let last_read = log.extension::<Mutex<Arc<LocalCursors>>>();
+        let cursors = lock(&last_read).clone();
+        if !cursors.are_outdated(log).await {
+            return Ok(cursors);
+        }
+        let cursors = LocalCursors::read(log).await.map_err(|error| TierError::Cursors(error.to_string()))?;
+        let cursors = Arc::new(cursors);
+        *lock(&last_read) = cursors.clone();
+        Ok(cursors)
     }
 
-    async fn read(&mut self, log: &Log) -> Result<(), Failure> {
+    /// Whether the log's cursors have changed since these were read.
+    pub(crate) async fn are_outdated(&self, log: &Log) -> bool {
+        let Ok(journal) = log.partition(PARTITION) else { return self.read_at.is_some() };
+        let Some(watermarks) = journal.watermarks().await else { return true };
+        self.read_at != Some((journal.id(), watermarks.high_watermark()))
+    }
+
+    async fn read(log: &Log) -> Result<LocalCursors, Failure> {
         let mut read = LocalCursors::default();
         if let Ok(journal) = log.partition(PARTITION) {
-            let end = journal.watermarks().await.ok_or("their shard has stopped")?.high_watermark();
-            if self.read_at == Some((journal.id(), end)) {
-                return Ok(());
-            }
+            journal.watermarks().await.ok_or("their shard has stopped")?;
             let own = log.clone();
             let metadata = tokio::task::spawn_blocking(move || Embedded::open(&own)).await??;
             // One listing, because a cursor and its partition's id change together.
@@ -61,8 +75,7 @@ impl LocalCursors {
             }
             read.read_at = Some((journal.id(), Offset(listing.revision.0)));
         }
-        *self = read;
-        Ok(())
+        Ok(read)
     }
 
     /// The changes that give the manifest's entries these cursors.

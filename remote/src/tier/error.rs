@@ -217,6 +217,11 @@ pub enum Conflict {
     },
 }
 
+/// The error for uploads that have ended although the store lacks something.
+pub(crate) fn not_uploaded(store: &dyn ObjectStore, reason: &str) -> TierError {
+    StoreError::new(store.url(), Operation::Create, "segment/", Failure::Other, reason).into()
+}
+
 /// The error for a corrupt object.
 pub(crate) fn corrupt(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
     StoreError::new(store.url(), Operation::Get, name, Failure::Damaged, reason)

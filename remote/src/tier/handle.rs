@@ -1,6 +1,7 @@
 //! The public handle, which controls and stops tiered storage for one log.
 
 mod closing;
+mod completeness;
 mod contents;
 mod embedded;
 mod ext;

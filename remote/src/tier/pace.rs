@@ -80,15 +80,14 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// The next round's window, doubled `doublings` times.
-    pub(crate) fn window(&self, config: &TierConfig, doublings: u32) -> Window {
+    /// The next round's window.
+    pub(crate) fn window(&self, config: &TierConfig) -> Window {
         let (mut it, lost_bytes) = (lock(&self.measured), self.progress.seen().lost_bytes);
         // The link may drop every long transfer, or a proxy may hide their progress.
         if std::mem::replace(&mut it.lost_bytes, lost_bytes) < lost_bytes {
             (it.bytes_per_s, it.busy) = ((it.bytes_per_s / 2.0).min(FIRST_BYTES_PER_S), Duration::ZERO);
         }
         let bytes = ((it.bytes_per_s * it.round_time().as_secs_f64()) as u64).max(ROUND_BYTES_MIN);
-        let bytes = bytes.saturating_mul(2_u64.saturating_pow(doublings));
         let uploads = (bytes / CONCURRENT_BYTES_MIN).clamp(1, config.uploads_max.into());
         let unpacked = |bytes: u64| (bytes as f64 * it.ratio) as u64;
         Window {
@@ -124,7 +123,7 @@ mod tests {
         let config = TierConfig { object_bytes_max: 16 << 20, uploads_max: 4, ..TierConfig::default() };
         let (pace, latency) = (Pace::default(), Duration::from_millis(latency_ms));
         let round = |_| {
-            let window = pace.window(&config, 0);
+            let window = pace.window(&config);
             let size = Size { bytes: window.bytes / ratio, unpacked_bytes: window.bytes };
             let took = Duration::from_secs_f64(size.bytes as f64 / bytes_per_s) + 3 * latency;
             pace.record(size, took, latency);

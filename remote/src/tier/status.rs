@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use thalweg::internal::UploadBacklog;
-use thalweg::{PartitionConfig, PartitionId, Retention};
+use thalweg::{Offset, PartitionConfig, PartitionId, Retention};
 use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
@@ -176,6 +176,11 @@ impl Shared {
     pub(crate) fn uploads(&self, partition: &str) -> bool {
         self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
             || lock(&self.counters).adopted.contains(partition)
+    }
+
+    /// Whether `offset` lies before the partition's [restatement](Roles::restated_from).
+    pub(crate) fn is_restated(&self, partition: &str, offset: Offset) -> bool {
+        self.roles.as_ref().is_some_and(|roles| offset < roles.restated_from(partition))
     }
 
     pub(crate) fn set_adopted(&self, partition: &str, is_adopted: bool) {

@@ -35,6 +35,7 @@ mod shared;
 mod single;
 mod sizes;
 mod slow_link;
+mod stored;
 mod takeover;
 mod times;
 mod trouble;

@@ -17,12 +17,10 @@ use thalweg_io::small_file;
 use tokio::time::{Instant, sleep};
 
 use super::Tier;
+use super::completeness::Durable;
 use super::stall::{stalled, with_cause};
 use crate::tier::commands::Job as UploadJob;
 use crate::tier::maintenance::task::Job;
-use crate::tier::ranges::find_partition;
-use crate::tier::upload::backlog::measure;
-use crate::tier::upload::metadata::is_synced;
 
 /// Without a timeout, a pass has this long in all to complete the rewrite that it has begun.
 const PASS_TIME_MAX: Duration = Duration::from_mins(1);
@@ -48,6 +46,7 @@ impl Run {
     /// Fails only if the store lacks records or other changes.
     pub(super) async fn finish(&self, tier: &Tier) -> Result<(), String> {
         let mut timed_out = std::pin::pin!(self.timed_out(tier));
+        let durable = Durable::now(self.log.clone(), tier.shared.clone(), tier.catalog.clone()).await;
         let uploading = async {
             let flushed = tier.submit(UploadJob::Flush).await;
             flushed.and(tier.submit(UploadJob::Sync).await)
@@ -58,13 +57,12 @@ impl Run {
             () = &mut timed_out => Some(with_cause("the close has timed out", &tier.shared)),
             error = stalled(&*tier.store, &tier.shared) => Some(error.to_string()),
         };
-        match reason {
-            Some(reason) => self.check_uploaded(tier, &reason).await,
-            None => {
-                self.maintain(tier, timed_out).await;
-                Ok(())
-            }
+        let stored = durable.check_stored(reason.is_none()).await;
+        if let Some(reason) = reason {
+            return stored.map_err(|missing| format!("{missing}; {reason}"));
         }
+        self.maintain(tier, timed_out).await;
+        stored
     }
 
     /// Resolves when the close has used up its timeout, which another thread may set or shorten meanwhile.
@@ -80,22 +78,6 @@ impl Run {
                 Some(deadline) => sleep(RECHECK.min(deadline - now)).await,
                 None => sleep(RECHECK).await,
             }
-        }
-    }
-
-    async fn check_uploaded(&self, tier: &Tier, reason: &str) -> Result<(), String> {
-        let backlog: u64 = measure(&self.log, &tier.shared).await.iter().flatten().map(|it| it.bytes).sum();
-        let is_synced = backlog == 0 && is_synced(&self.log, &tier.shared, &tier.catalog).await;
-        let has_trimmed = !self.log.pending_trims().await.is_empty();
-        let catalog = tier.catalog.read();
-        let mut stored = catalog.partitions.values().map(|it| &it.meta);
-        let has_deleted = stored.any(|it| find_partition(&self.log, &it.name, it.id).is_none());
-        match backlog {
-            0 if has_deleted => Err(format!("it still has deleted partitions; {reason}")),
-            0 if has_trimmed => Err(format!("it still has trimmed records; {reason}")),
-            0 if is_synced => Ok(()),
-            0 => Err(format!("it lacks new partitions, settings or cursors; {reason}")),
-            _ => Err(format!("{backlog} B are not uploaded; {reason}")),
         }
     }
 

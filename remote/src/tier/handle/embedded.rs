@@ -12,12 +12,13 @@ use tokio::time::Instant;
 
 use super::Tier;
 use super::closing::Run;
+use super::completeness::Durable;
 use super::stall::stalled;
 use crate::store::ObjectStore;
 use crate::threads::block_on;
 use crate::tier::commands::Job;
 use crate::tier::config::TierConfig;
-use crate::tier::error::TierError;
+use crate::tier::error::{TierError, not_uploaded};
 use crate::tier::maintenance::task as maintenance;
 use crate::tier::manifest::local_copy::{MANIFEST_COPY, read_copied};
 use crate::tier::status::TierStatus;
@@ -85,22 +86,28 @@ fn explain(log: &Log, error: TierError) -> TierError {
     is_denied.then(|| log.tiered_refusal()).flatten().map_or(error, TierError::NotOwner)
 }
 
-/// Uploads all durable records of a log that was [opened](crate::open) with a store, and blocks until the
-/// store has them. It fails with the cause when no byte has moved for 10 s, or within about a second if the
-/// store refuses connections or credentials. Uploads are then retried in the background.
+/// Uploads all durable records and changes of a log that was [opened](crate::open) with a store, and blocks
+/// until the store has them. It fails with the cause when no byte has moved for 10 s, or within about a
+/// second if the store refuses connections or credentials. Uploads are then retried in the background.
 ///
 /// # Errors
 /// [`TierError`]; the records stay on disk. [`TierError::NotOwner`] if the directory does not own its store.
 /// [`TierError::Stopped`] if the log has no store, or is closed.
 pub fn upload(log: &Log) -> Result<(), TierError> {
     let uploading = with_tier(log, |tier| {
-        let (uploader, store, shared) = (tier.commands.0.clone(), tier.store.clone(), tier.shared.clone());
+        let uploader = tier.commands.0.clone();
+        let store = tier.store.clone();
+        let shared = tier.shared.clone();
+        let durable = Durable::now(log.clone(), shared.clone(), tier.catalog.clone());
         tier.runtime.spawn(async move {
-            tokio::select! {
+            let durable = durable.await;
+            let flushed = tokio::select! {
                 biased;
-                uploaded = uploader.submit(Job::Flush) => uploaded,
+                flushed = uploader.submit(Job::Flush) => flushed,
                 error = stalled(&*store, &shared) => Err(error.into()),
-            }
+            };
+            let Err(missing) = durable.check_stored(flushed.is_ok()).await else { return Ok(()) };
+            Err(flushed.err().unwrap_or_else(|| not_uploaded(&*store, &missing)))
         })
     });
     let uploaded = uploading.and_then(|task| block_on(task).ok());

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::Log;
 use thalweg::internal::{LogExt, UploadBacklog};
+use thalweg::{FetchError, FetchOptions, Log, Offset};
 use tokio::time::sleep;
 
+use super::object::is_skipped;
 use crate::memory::PoolUser;
+use crate::tier::ranges::find_partition;
 use crate::tier::status::Shared;
 
 /// How stale a measurement may get. Upload rounds normally measure more often than this.
@@ -32,6 +34,45 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog
         log.hold_appends(full, stopped.map(|error| error.to_string().into()));
     }
     all
+}
+
+/// Where the first batch that an upload would take starts, or the backlog's end if there is none. Compaction
+/// and repairs leave offsets without batches.
+pub(crate) async fn first_batch(
+    log: &Log,
+    shared: &Shared,
+    backlog: &UploadBacklog,
+) -> Result<Offset, FetchError> {
+    let Some(partition) = find_partition(log, &backlog.name, backlog.partition) else {
+        return Ok(backlog.to);
+    };
+    let is_cut = shared.is_restated(&backlog.name, backlog.from);
+    let options = FetchOptions { bytes_max: 1, for_history: true, ..FetchOptions::default() };
+    let mut at = backlog.from;
+    while at < backlog.to {
+        let fetched = match partition.fetch(at, options).await {
+            Ok(fetched) => fetched,
+            Err(FetchError::BelowLogStart { log_start, .. }) if log_start > at => {
+                at = log_start;
+                continue;
+            }
+            Err(FetchError::NoSuchPartition(_)) => break,
+            Err(error) => return Err(error),
+        };
+        if let Some(batch) = fetched.batches.iter().find(|it| !is_skipped(it, backlog.from, is_cut)) {
+            return Ok(batch.base_offset().clamp(backlog.from, backlog.to));
+        }
+        if fetched.next <= at {
+            break;
+        }
+        at = fetched.next;
+    }
+    Ok(backlog.to)
+}
+
+/// Whether a backlog has a batch. One that cannot be read counts.
+pub(crate) async fn has_batch(log: &Log, shared: &Shared, backlog: &UploadBacklog) -> bool {
+    !first_batch(log, shared, backlog).await.is_ok_and(|first| first == backlog.to)
 }
 
 /// Measures the backlog when no round has done so recently. A round can wait minutes for an unresponsive

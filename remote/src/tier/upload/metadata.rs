@@ -19,6 +19,7 @@ use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::root::SharedCatalog;
+use crate::tier::ranges::find_partition;
 use crate::tier::status::Shared;
 
 /// Partitions whose settings are requested from the shards together.
@@ -30,61 +31,72 @@ pub(super) struct Synced {
     checked_at: Option<Instant>,
     /// The [version](LogExt::partitions_version) of the log's partitions.
     version: Option<u64>,
-    cursors: LocalCursors,
 }
 
-/// The changes that drop the entries of the partitions that an exclusive owner has deleted.
-pub(super) fn deletions(cx: &Context, catalog: &Catalog) -> Vec<Change> {
+/// The numbers of the entries whose partitions an exclusive owner has deleted.
+pub(crate) fn deleted_entries(log: &Log, catalog: &Catalog) -> Vec<u32> {
     let entries = catalog.partitions.values().map(|entry| &entry.meta);
-    let gone = entries.filter(|meta| cx.partition(&meta.name, meta.id).is_none());
-    gone.map(|meta| Change::Dropped(meta.number)).collect()
+    let gone = entries.filter(|meta| find_partition(log, &meta.name, meta.id).is_none());
+    gone.map(|meta| meta.number).collect()
 }
 
-/// The entries whose settings the manifest lacks. In a program's log, each tiered partition needs an entry,
-/// and one without records starts where the partition does. A new entry has no number yet.
-async fn changed_entries(log: &Log, shared: &Shared, catalog: &SharedCatalog) -> Vec<TieredPartition> {
-    let (is_program, mut partitions, mut changed) =
-        (shared.embedded.get().is_some(), log.partitions(), Vec::new());
-    let stored = |id| catalog.read().of_id(id).map(|kept| (kept.meta.clone(), kept.runs.is_empty()));
-    partitions.retain(|it| shared.uploads(it.name()) && (is_program || stored(it.id()).is_some()));
+/// The changes that drop those entries.
+pub(super) fn deletions(cx: &Context, catalog: &Catalog) -> Vec<Change> {
+    deleted_entries(&cx.log, catalog).into_iter().map(Change::Dropped).collect()
+}
+
+/// The entry that a partition needs, if the manifest lacks its settings. In a program's log, each tiered
+/// partition needs an entry, and one without records starts where the partition does. A new entry has no
+/// number yet.
+pub(crate) fn changed_entry(
+    info: &PartitionInfo,
+    shared: &Shared,
+    catalog: &SharedCatalog,
+) -> Option<TieredPartition> {
+    let PartitionInfo { id, config, local_start: start, .. } = *info;
+    let needs_entry = shared.embedded.get().is_some() && config.tiered;
+    let stored = catalog.read().of_id(id).map(|kept| (kept.meta.clone(), kept.runs.is_empty()));
+    let Some((meta, is_empty)) = stored.filter(|(meta, _)| meta.name == info.name) else {
+        return needs_entry.then(|| TieredPartition {
+            number: 0,
+            id,
+            name: info.name.clone(),
+            config,
+            retention: config.store_retention,
+            start,
+            tombstones_end: Offset(0),
+            cursors: BTreeMap::new(),
+        });
+    };
+    let retention = shared.present_retention(&meta, &config).unwrap_or(meta.retention);
+    let start = if needs_entry && is_empty { start.max(meta.start) } else { meta.start };
+    let has_changed = (config, retention, start) != (meta.config, meta.retention, meta.start);
+    has_changed.then_some(TieredPartition { config, retention, start, ..meta })
+}
+
+/// The present state of those partitions that still exist.
+pub(crate) async fn describe_all(partitions: &[Partition]) -> Vec<PartitionInfo> {
+    let mut all = Vec::with_capacity(partitions.len());
     for some in partitions.chunks(DESCRIBED_AT_ONCE) {
-        for info in join_all(some.iter().map(Partition::describe)).await.into_iter().flatten() {
-            let PartitionInfo { id, name, config, local_start: start, .. } = info;
-            let is_whole = is_program && config.tiered;
-            if let Some((meta, is_empty)) = stored(id).filter(|(meta, _)| meta.name == name) {
-                let retention = shared.present_retention(&meta, &config).unwrap_or(meta.retention);
-                let start = if is_whole && is_empty { start.max(meta.start) } else { meta.start };
-                if (config, retention, start) != (meta.config, meta.retention, meta.start) {
-                    changed.push(TieredPartition { config, retention, start, ..meta });
-                }
-            } else if is_whole {
-                let (retention, tombstones_end, cursors) =
-                    (config.store_retention, Offset(0), BTreeMap::new());
-                changed.push(TieredPartition {
-                    number: 0,
-                    id,
-                    name,
-                    config,
-                    retention,
-                    start,
-                    tombstones_end,
-                    cursors,
-                });
-            } else {
-                continue;
-            }
-            shared.follow_compaction(id, &config);
+        all.extend(join_all(some.iter().map(Partition::describe)).await.into_iter().flatten());
+    }
+    all
+}
+
+/// The [changed entries](changed_entry) of the partitions that this log uploads.
+async fn changed_entries(log: &Log, shared: &Shared, catalog: &SharedCatalog) -> Vec<TieredPartition> {
+    let is_program = shared.embedded.get().is_some();
+    let is_stored = |id| catalog.read().of_id(id).is_some();
+    let mut partitions = log.partitions();
+    partitions.retain(|it| shared.uploads(it.name()) && (is_program || is_stored(it.id())));
+    let mut changed = Vec::new();
+    for info in describe_all(&partitions).await {
+        changed.extend(changed_entry(&info, shared, catalog));
+        if info.config.tiered || is_stored(info.id) {
+            shared.follow_compaction(info.id, &info.config);
         }
     }
     changed
-}
-
-/// Whether the manifest has the partitions, settings and cursors of a program's log. It sends no request.
-pub(crate) async fn is_synced(log: &Log, shared: &Shared, catalog: &SharedCatalog) -> bool {
-    let mut cursors = LocalCursors::default();
-    changed_entries(log, shared, catalog).await.is_empty()
-        && cursors.refresh(log).await.is_ok()
-        && cursors.changes(&catalog.read()).is_empty()
 }
 
 impl Uploader {
@@ -139,10 +151,10 @@ impl Uploader {
         }
     }
 
-    async fn sync_cursors(&mut self) -> Result<(), TierError> {
-        let (cx, cursors) = (&*self.cx, &mut self.turns.synced.cursors);
+    async fn sync_cursors(&self) -> Result<(), TierError> {
+        let cx = &*self.cx;
         if cx.shared.embedded.get().is_some() {
-            cursors.refresh(&cx.log).await?;
+            let cursors = LocalCursors::of(&cx.log).await?;
             if !cursors.changes(&cx.catalog()).is_empty() {
                 cx.commit(|catalog| cursors.changes(catalog)).await?;
             }

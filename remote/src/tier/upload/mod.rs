@@ -6,7 +6,8 @@
 //! 4. `pipeline` does that for several objects at once, and returns them in plan order.
 //! 5. `round` drives these steps, commits the objects to the manifest and informs the shards.
 //!
-//! `task` alternates rounds with the jobs that must be ordered with them: `metadata`, `states` and `trim`.
+//! `task` alternates rounds with the jobs that must be ordered with them: `flush`, `metadata`, `states` and
+//! `trim`.
 //!
 //! The uploader reads through the engine like any other reader. It therefore gets the same checks, and
 //! segments may be merged meanwhile. Each object is one request, which can be retried. Partitions share an
@@ -14,6 +15,7 @@
 
 pub(crate) mod backlog;
 mod entries;
+mod flush;
 pub(crate) mod metadata;
 pub(crate) mod object;
 pub(crate) mod pipeline;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use thalweg::internal::record::cut_before;
 use thalweg::internal::segment::{Run, SegmentImage};
-use thalweg::{FetchError, FetchOptions, Log, Partition, PartitionId};
+use thalweg::{BatchView, FetchError, FetchOptions, Log, Offset, Partition, PartitionId};
 
 use super::plan::{Part, Plan, buffer_bytes};
 use crate::store::{ObjectStore, PutOutcome, StoreError, put_if_absent};
@@ -87,6 +87,12 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, options: BuildOptions) 
     BuiltObject { image: Some(image).filter(|image| image.batch_bytes() > 0), unfinished }
 }
 
+/// Whether a part that starts at `from` leaves out a batch that starts earlier. If the part is cut, the
+/// previous object has that batch. If the batch is empty, another replica has uploaded some of its offsets.
+pub(super) fn is_skipped(batch: &BatchView, from: Offset, is_cut: bool) -> bool {
+    batch.base_offset() < from && (is_cut || batch.header().record_count == 0)
+}
+
 /// Adds the batches that start within a part. Returns whether all of them were added.
 async fn add_part(
     partition: &Partition,
@@ -114,12 +120,10 @@ async fn add_part(
                 next = part.to;
                 break;
             }
-            if part.cut && batch.base_offset() < part.from {
-                base = batch.end_offset();
-                continue;
-            }
-            // Another replica has uploaded some of the offsets that this replica has skipped.
-            if batch.header().record_count == 0 && batch.base_offset() < part.from {
+            if is_skipped(batch, part.from, part.cut) {
+                if part.cut {
+                    base = batch.end_offset();
+                }
                 continue;
             }
             let bytes = image.batch_bytes();

@@ -185,8 +185,7 @@ impl<'a> UploadPipeline<'a> {
                 continue;
             }
             for part in &mut plan {
-                part.cut |=
-                    self.cx.shared.roles.as_ref().is_some_and(|it| part.from < it.restated_from(&part.name));
+                part.cut |= self.cx.shared.is_restated(&part.name, part.from);
             }
             let (log, store, options) = (self.cx.log.clone(), self.cx.store.clone(), self.options);
             let identity = self.names.next(shard, self.kind);

@@ -63,6 +63,11 @@ pub(crate) fn retain_due(
     untiered.len() < count
 }
 
+/// Puts a backlog in the order in which it is planned, which starts with the partition after `last`.
+pub(crate) fn sort_by_turn(untiered: &mut [UploadBacklog], last: PartitionId) {
+    untiered.sort_unstable_by_key(|each| (each.partition <= last, each.partition));
+}
+
 /// Distributes a shard's backlog over at most `objects_max` objects of about `bytes_max`, starting with the
 /// partition after `last`. Each object comes with the value of `last` for the next round, in case this round
 /// ends with that object.
@@ -75,7 +80,7 @@ pub(crate) fn plan(
     bytes_max: u64,
     objects_max: usize,
 ) -> Vec<(Plan, PartitionId)> {
-    untiered.sort_unstable_by_key(|each| (each.partition <= last, each.partition));
+    sort_by_turn(&mut untiered, last);
     let mut plans: Vec<(Plan, PartitionId)> = Vec::new();
     // For each lifetime, the object that takes short runs, and its room.
     let mut shared: BTreeMap<Option<Lifetime>, (usize, u64)> = BTreeMap::new();

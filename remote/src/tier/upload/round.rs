@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use thalweg::detail::ShardId;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::manifest::SegmentKind;
@@ -12,13 +13,14 @@ use thalweg::internal::segment::Run;
 use thalweg::{FetchError, Offset, PartitionId};
 use tokio::time::Instant;
 
-use super::backlog::measure;
+use super::backlog::{first_batch, measure};
 use super::entries::{Entries, Planned, needs_entry};
 use super::metadata::{Synced, deletions};
 use super::pipeline::UploadPipeline;
-use super::plan::{Plan, classify, plan, retain_due};
+use super::plan::{Plan, classify, plan, retain_due, sort_by_turn};
 use super::states::retire_states;
 use super::task::Uploader;
+use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::op::Op;
@@ -37,6 +39,8 @@ pub(super) enum Round {
     Progressed,
     /// There was nothing to do.
     Idle,
+    /// Nothing was uploaded, because the planned offsets have no records, or were trimmed meanwhile.
+    Empty,
     /// Nothing was uploaded, because these partitions cannot be read.
     Unreadable(FetchError, BTreeSet<PartitionId>),
 }
@@ -52,14 +56,12 @@ pub(super) struct Turns {
     /// Runs that were uploaded since rewriting was last woken.
     runs: usize,
     pub(super) synced: Synced,
-    /// How many rounds in a row found no records in their window, as after a compaction. Each doubles it.
-    empty_rounds: u32,
 }
 
 impl Turns {
     pub(super) fn new(shards: usize) -> Turns {
-        let (first_shard, unread, runs, synced, empty_rounds) = Default::default();
-        Turns { first_shard, last: vec![PartitionId(0); shards], unread, runs, synced, empty_rounds }
+        let last = vec![PartitionId(0); shards];
+        Turns { first_shard: 0, last, unread: BTreeSet::new(), runs: 0, synced: Synced::default() }
     }
 }
 
@@ -75,42 +77,31 @@ struct RoundPlan {
     stop_bytes: u64,
 }
 
-impl Uploader {
-    /// Uploads the flushed records of `only` one partition, or else all that the store lacks.
-    pub(super) async fn flush(&mut self, only: Option<PartitionId>) -> Result<(), TierError> {
-        // Fix the end offsets first: under constant ingest the backlog is never empty.
-        let untiered = measure(&self.cx.log, &self.cx.shared).await.into_iter().flatten();
-        let untiered = untiered.filter(|each| only.is_none_or(|only| only == each.partition));
-        let ends = untiered.map(|each| (each.partition, each.to)).collect();
-        self.flush_to(ends).await?;
-        if only.is_none() { self.sync_changes().await } else { Ok(()) }
-    }
-
-    /// Uploads these partitions up to these offsets.
-    pub(super) async fn flush_to(
-        &mut self,
-        mut ends: BTreeMap<PartitionId, Offset>,
-    ) -> Result<(), TierError> {
-        let mut unread = None;
-        loop {
-            match self.upload(Some(&ends)).await? {
-                Round::Progressed => {}
-                Round::Idle => return unread.map_or(Ok(()), |error| Err(TierError::Unread(error))),
-                // Upload the other partitions anyway.
-                Round::Unreadable(error, partitions) => {
-                    ends.retain(|partition, _| !partitions.contains(partition));
-                    unread = Some(error);
-                }
+/// Moves the start of the first `count` large backlogs to their first batch. A round takes only the first
+/// offsets of a large backlog, and would find nothing if compaction has emptied those.
+async fn skip_empty_offsets(cx: &Context, untiered: &mut [UploadBacklog], object_bytes: u64, count: usize) {
+    let large = untiered.iter_mut().filter(|backlog| backlog.unpacked_bytes > object_bytes).take(count);
+    let mut lookups = Vec::new();
+    for backlog in large {
+        lookups.push(async move {
+            // The upload meets a read error again, and reports it.
+            let first = first_batch(&cx.log, &cx.shared, backlog).await.unwrap_or(backlog.from);
+            if first < backlog.to {
+                backlog.from = first;
             }
-        }
+        });
     }
+    join_all(lookups).await;
+}
 
+impl Uploader {
     async fn plan_round(&mut self, wanted: Option<&BTreeMap<PartitionId, Offset>>) -> RoundPlan {
         let (cx, mut round) = (&*self.cx, RoundPlan::default());
         let mut shards: Vec<_> = measure(&cx.log, &cx.shared).await.into_iter().enumerate().collect();
         self.turns.first_shard = (self.turns.first_shard + 1) % shards.len();
         shards.rotate_left(self.turns.first_shard);
-        let (pace, window) = (&cx.shared.pace, cx.shared.pace.window(&cx.config, self.turns.empty_rounds));
+        let pace = &cx.shared.pace;
+        let window = pace.window(&cx.config);
         // What the last window left over is still due. While appends wait, nothing more can become due.
         let is_all_due = pace.is_saturated.load(Relaxed) || cx.shared.is_full();
         let (mut planned_bytes, mut is_saturated) = (0, false);
@@ -133,6 +124,8 @@ impl Uploader {
             if left > 0 && !is_saturated && !untiered.is_empty() {
                 self.staged.stage_backlog(cx, &mut untiered).await;
                 round.partitions.extend(untiered.iter().map(|each| (each.partition, each.clone())));
+                sort_by_turn(&mut untiered, self.turns.last[shard]);
+                skip_empty_offsets(cx, &mut untiered, window.object_bytes, left).await;
                 for (object, turn) in
                     plan(untiered, &lifetimes, self.turns.last[shard], window.object_bytes, left)
                 {
@@ -218,9 +211,7 @@ impl Uploader {
             cx.shared.pace.record(size, began.elapsed(), sent_at.elapsed());
             failure = failure.or(self.staged.upload(&cx).await.err());
         }
-        let was_empty = !progressed && failure.is_none() && cx.shared.pace.is_saturated.load(Relaxed);
-        self.turns.empty_rounds = if was_empty { self.turns.empty_rounds + 1 } else { 0 };
-        self.conclude(progressed || was_empty, failure)
+        self.conclude(progressed, failure)
     }
 
     fn count_runs(&mut self, runs: usize) {
@@ -286,7 +277,7 @@ impl Uploader {
             }
             Some(failure) => Err(failure),
             None if progressed => Ok(Round::Progressed),
-            None => Ok(Round::Idle),
+            None => Ok(Round::Empty),
         }
     }
 }
