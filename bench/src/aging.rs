@@ -63,7 +63,7 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
 fn grow(bench: &Bench<'_>, config: &Config, segments: u64) -> Result<()> {
     let engine = Engine::open(config.clone())?;
     let retention = Retention { age_max_ms: Some(YEAR_MS), bytes_max: None };
-    let settings = PartitionConfig { retention, ..PartitionConfig::default() };
+    let settings = PartitionConfig::default().with_retention(retention);
     let open = |number| engine.open_or_create(&format!("events-{number}"), settings);
     let partitions = (0..PARTITIONS).map(open).collect::<std::result::Result<Vec<_>, _>>()?;
     let mut told = Instant::now();

@@ -62,7 +62,7 @@ impl Styles {
 /// A partition that keeps little, so that the device's blocks are used again.
 pub(crate) fn kept() -> PartitionConfig {
     let retention = Retention { bytes_max: Some(KEPT_BYTES), ..Retention::default() };
-    PartitionConfig { retention, ..PartitionConfig::default() }
+    PartitionConfig::default().with_retention(retention)
 }
 
 pub(crate) fn us(histogram: &Histogram<u64>, quantile: f64) -> f64 {

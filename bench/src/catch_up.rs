@@ -63,7 +63,7 @@ fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     let backlog = engine.partition("backlog")?;
     let bytes_max = Some(space_limit(&bench.dir)?.saturating_sub(plan.backlog_bytes));
     let retention = Retention { bytes_max, ..Retention::default() };
-    let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
+    let ingest = engine.create("ingest", PartitionConfig::default().with_retention(retention))?;
     let (mut read_alone, mut by_rate) = (Vec::new(), INGEST_MB_PER_S.map(|_| Trials::default()));
     for trial in 1..=plan.trials {
         (bench.progress)(&format!("a cold reader during appends: trial {trial} of {}", plan.trials));

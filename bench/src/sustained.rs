@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::{PartitionConfig, Record, Retention};
+use thalweg::{PartitionConfig, Record};
 
 use crate::bench::{Bench, quiet};
 use crate::load::{RECORD_BYTES, Waiting, pipeline};
@@ -55,12 +55,12 @@ fn cases() -> [Case; 6] {
         Case { id, what, partitions, config: PartitionConfig::default(), records, value_bytes, goal }
     };
     let mut compacted = case("compacted", "10,000 compacted keys", 1, RECORD_BYTES, Goal::DiskMib(1024.0));
-    compacted.config.compact = true;
+    compacted.config = compacted.config.with_compact(true);
     let record = compacted.records.remove(0);
     compacted.records.extend((0..10_000).map(|key| record.clone().with_key(format!("{key:04}"))));
     let mut retained =
         case("retained", "100 partitions that retain 1 GiB", 100, RECORD_BYTES, Goal::DiskMib(2048.0));
-    retained.config.retention = Retention { bytes_max: Some((1 << 30) / 100), ..Retention::default() };
+    retained.config = retained.config.with_retention_bytes_max(Some((1 << 30) / 100));
     [
         case("100", "100 partitions", 100, RECORD_BYTES, Goal::Steady),
         case("10000", "10,000 partitions", 10_000, RECORD_BYTES, Goal::Steady),

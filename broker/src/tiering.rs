@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::internal::AgeExt;
+use thalweg::internal::{AgeExt, replacing};
 use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
 #[cfg(feature = "etcd")]
 use thalweg_remote::internal::leases::{Etcd, EtcdOptions};
@@ -329,18 +329,17 @@ async fn leave_metadata(log: &Log) -> Result<(), ControlError> {
         && partition.describe().await.is_some_and(|info| info.config.tiered)
     {
         // The store may be set again, and has what they delete.
-        let config =
-            PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
-        partition.configure(config.with_all_stated()).await?;
+        let config = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(u64::MAX);
+        partition.configure(replacing(config)).await?;
     }
     Ok(())
 }
 
 /// Makes the metadata log a tiered partition.
 async fn keep_metadata(log: &Log) -> Result<(), ControlError> {
-    let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tiered(true);
     match log.partition(PARTITION) {
-        Ok(partition) => drop(partition.configure(config.with_all_stated()).await?),
+        Ok(partition) => drop(partition.configure(replacing(config)).await?),
         Err(_) => drop(log.start_create(PARTITION, config).await?),
     }
     Ok(())

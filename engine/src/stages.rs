@@ -10,7 +10,7 @@ use thalweg_io::{BLOCK, Region, View, Wake};
 
 use crate::api::owned::OwnedShard;
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
-use crate::config::{Config, PartitionConfig};
+use crate::config::{Config, StoredSettings};
 use crate::ids::{GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
 use crate::mailbox::content::Content;
@@ -174,7 +174,7 @@ pub struct Indexed {
 impl Indexed {
     /// `runs` segments of `entries` index entries of `records` offsets each.
     pub fn new(runs: u32, entries: u32, records: u64) -> Indexed {
-        let mut partition = Partition::new("p".into(), Arc::new(PartitionConfig::default()), Offset(0));
+        let mut partition = Partition::new("p".into(), Arc::new(StoredSettings::default()), Offset(0));
         let entry = |nth: u64| IndexEntry {
             base_offset: Offset(nth * records),
             end_offset: Offset((nth + 1) * records),

@@ -33,9 +33,10 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// # let config = thalweg::Config::small(dir.path().join("data"));
 /// # let url = &format!("file://{}/bucket", dir.path().display());
 /// let engine = thalweg_remote::open(config, url)?; // such as "s3://bucket/ticks"
-/// let mut settings = thalweg::PartitionConfig { tiered: true, ..Default::default() };
-/// settings.retention.age_max_ms = Some(3_600_000); // an hour on disk
-/// settings.store_retention.age_max_ms = Some(365 * 86_400_000); // a year in all
+/// let settings = thalweg::PartitionConfig::default()
+///     .with_tiered(true)
+///     .with_retention_age_max_ms(Some(3_600_000)) // an hour on disk
+///     .with_store_retention_age_max_ms(Some(365 * 86_400_000)); // a year in all
 /// engine.open_or_create("ticks", settings)?.append_blocking("101.25")?;
 /// engine.close()?; // uploads the rest
 /// # Ok::<(), Box<dyn std::error::Error>>(())

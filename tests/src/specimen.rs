@@ -3,8 +3,8 @@
 
 pub mod units;
 
+use thalweg::config::PartitionSettings;
 use thalweg::detail::{FileNumber, GroupNumber, ShardId};
-use thalweg::internal::WalSequence;
 use thalweg::internal::manifest::{
     Change, Edit, History, Opening, SegmentKind, SegmentMeta, TieredPrefix, encode_edit,
 };
@@ -16,9 +16,8 @@ use thalweg::internal::superblock::Superblock;
 use thalweg::internal::wal::control::Control;
 use thalweg::internal::wal::file_header::FileHeader;
 use thalweg::internal::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
-use thalweg::internal::with_own_statement;
-use thalweg::{LeaderEpoch, Offset, PartitionId};
-use thalweg::{PartitionConfig, Retention};
+use thalweg::internal::{StoredSettings, WalSequence};
+use thalweg::{LeaderEpoch, Offset, PartitionConfig, PartitionId, Retention};
 use thalweg_io::BLOCK;
 
 /// Length of its WAL files.
@@ -151,11 +150,11 @@ impl Wal {
     }
 }
 
-fn compacted() -> PartitionConfig {
-    PartitionConfig { compact: true, tombstone_age_ms: 1000, ..PartitionConfig::default() }
+fn compacted() -> StoredSettings {
+    PartitionSettings { compact: true, tombstone_age_ms: 1000, ..PartitionSettings::default() }.into()
 }
 
-fn create(partition: u32, config: PartitionConfig, name: &str) -> Vec<u8> {
+fn create(partition: u32, config: StoredSettings, name: &str) -> Vec<u8> {
     Control::Create { partition: PartitionId(partition), config, name: name.into() }.encode()
 }
 
@@ -252,7 +251,7 @@ fn manifest(promoted: SegmentMeta, shared: SegmentMeta) -> Vec<u8> {
             Change::Durable(GroupNumber(3)),
             Change::WalFileAdded(FileNumber(1)),
             Change::SegmentAdded(promoted),
-            created(0, PartitionConfig::default(), "events"),
+            created(0, StoredSettings::default(), "events"),
             created(1, compacted(), "größe"),
         ],
     };
@@ -268,7 +267,7 @@ fn manifest(promoted: SegmentMeta, shared: SegmentMeta) -> Vec<u8> {
             Change::Trimmed { partition: PartitionId(1), log_start: Offset(1) },
             Change::Configured {
                 partition: PartitionId(0),
-                config: PartitionConfig { retention, ..PartitionConfig::default() },
+                config: PartitionSettings { retention, ..PartitionSettings::default() }.into(),
             },
             Change::NextFile(FileNumber(5)),
             Change::WalFileAdded(FileNumber(4)),
@@ -283,23 +282,24 @@ fn manifest(promoted: SegmentMeta, shared: SegmentMeta) -> Vec<u8> {
 
 /// Partitions with settings that came later.
 fn manifest_of_settings() -> Vec<u8> {
-    let config = PartitionConfig {
+    let config = PartitionSettings {
         compact: true,
         retention: Retention { bytes_max: None, age_max_ms: Some(3000) },
         tombstone_age_ms: 4000,
         compact_lag_ms: 5000,
         segment_age_max_ms: Some(6000),
         segment_bytes_max: Some(7000),
-        ..PartitionConfig::default()
+        ..PartitionSettings::default()
     };
-    let few = PartitionConfig { segment_bytes_max: Some(1 << 30), ..PartitionConfig::default() };
+    let few = PartitionSettings { segment_bytes_max: Some(1 << 30), ..PartitionSettings::default() };
     let created = |id: u32, config| Change::PartitionCreated {
         partition: PartitionId(id),
         config,
         log_start: Offset(0),
         name: format!("p{id}").into(),
     };
-    let changes = vec![Change::NextPartition(PartitionId(2)), created(0, config), created(1, few)];
+    let changes =
+        vec![Change::NextPartition(PartitionId(2)), created(0, config.into()), created(1, few.into())];
     let (mut bytes, _) = encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0);
     bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
     bytes
@@ -308,7 +308,8 @@ fn manifest_of_settings() -> Vec<u8> {
 /// A partition that may leave the disk once it is kept elsewhere.
 fn manifest_of_tiered() -> Vec<u8> {
     let config =
-        PartitionConfig { tiered: true, segment_bytes_max: Some(7000), ..PartitionConfig::default() };
+        PartitionSettings { tiered: true, segment_bytes_max: Some(7000), ..PartitionSettings::default() }
+            .into();
     let created = Change::PartitionCreated {
         partition: PartitionId(0),
         config,
@@ -363,19 +364,18 @@ pub fn segment_with_spreads() -> Vec<u8> {
 
 /// Partitions with the settings of version 3.
 fn manifest_of_stated() -> Vec<u8> {
-    let retention = Retention { bytes_max: None, age_max_ms: Some(3000) };
-    let stated =
-        with_own_statement(PartitionConfig { retention, ..PartitionConfig::default() }, false).stated;
-    let created = |id: u32, expire_by_timestamp, stated| Change::PartitionCreated {
+    let stated = StoredSettings::created(PartitionConfig::default().with_retention_age_max_ms(Some(3000)));
+    let by_timestamp = PartitionSettings { expire_by_timestamp: true, ..Default::default() };
+    let created = |id: u32, values, statement| Change::PartitionCreated {
         partition: PartitionId(id),
-        config: PartitionConfig { expire_by_timestamp, stated, ..PartitionConfig::default() },
+        config: StoredSettings { values, statement },
         log_start: Offset(0),
         name: format!("p{id}").into(),
     };
     let changes = vec![
         Change::NextPartition(PartitionId(2)),
-        created(0, true, Default::default()),
-        created(1, false, stated),
+        created(0, by_timestamp, Default::default()),
+        created(1, Default::default(), stated.statement.of_release_0_2_0()),
     ];
     block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
@@ -383,8 +383,9 @@ fn manifest_of_stated() -> Vec<u8> {
 /// A partition with the settings of an object store.
 fn manifest_of_store_settings() -> Vec<u8> {
     let store_retention = Retention { bytes_max: Some(4000), age_max_ms: Some(5000) };
-    let config = PartitionConfig { tiered: true, store_retention, ..PartitionConfig::default() };
-    let config = with_own_statement(config, false);
+    let config = PartitionConfig::default().with_tiered(true).with_store_retention(store_retention);
+    let mut config = StoredSettings::created(config);
+    config.statement = config.statement.of_release_0_2_0();
     let (partition, name) = (PartitionId(0), "p0".into());
     let created = Change::PartitionCreated { partition, config, log_start: Offset(0), name };
     let changes = vec![Change::NextPartition(PartitionId(1)), created];
@@ -396,15 +397,15 @@ fn manifest_of_store_settings() -> Vec<u8> {
 pub fn manifest_of_statements() -> Vec<u8> {
     let nothing = PartitionConfig::default();
     let stated = nothing.with_retention_age_max_ms(Some(3000)).with_tiered(false).with_compact(true);
-    let mut overridden = with_own_statement(stated.with_segment_bytes_max(None).with_compress(true), true);
-    overridden.retention.age_max_ms = Some(9000);
+    let mut overridden = StoredSettings::created(stated.with_segment_bytes_max(None).with_compress(true));
+    overridden.values.retention.age_max_ms = Some(9000);
     let created = |id: u32, config| Change::PartitionCreated {
         partition: PartitionId(id),
         config,
         log_start: Offset(0),
         name: format!("p{id}").into(),
     };
-    let empty = with_own_statement(nothing, true);
+    let empty = StoredSettings::created(nothing);
     let changes = vec![Change::NextPartition(PartitionId(2)), created(0, empty), created(1, overridden)];
     block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
@@ -438,7 +439,7 @@ pub fn all() -> Vec<(&'static str, Vec<u8>)> {
 
     // Sequence 1, promoted: groups 1 to 3.
     let mut first = Wal::new(1, 0x1111, 1, 0);
-    first.group(&[create(0, PartitionConfig::default(), "events")], 1);
+    first.group(&[create(0, StoredSettings::default(), "events")], 1);
     let batch = records(
         0,
         0,
@@ -474,8 +475,8 @@ pub fn all() -> Vec<(&'static str, Vec<u8>)> {
         &[
             Control::Configure { partition: PartitionId(1), config: compacted() }.encode(),
             Control::Trim { partition: PartitionId(1), log_start: Offset(1) }.encode(),
-            create(2, PartitionConfig::default(), "raw"),
-            create(3, PartitionConfig::default(), "gone"),
+            create(2, StoredSettings::default(), "raw"),
+            create(3, StoredSettings::default(), "gone"),
             records(0, 5, &[record(None, Some("five"), MS + 20)]),
         ],
         6,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use thalweg::{PartitionConfig, Record, Retention};
+use thalweg::config::PartitionSettings;
+use thalweg::{Record, Retention};
 
 use crate::Row;
 
@@ -25,9 +26,9 @@ pub struct Sent {
 #[derive(Clone, Debug, Default)]
 pub struct Truth {
     /// The last settings that are known to hold.
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     /// Settings asked for since, without an answer.
-    pub asked: Vec<PartitionConfig>,
+    pub asked: Vec<PartitionSettings>,
     /// Records by offset: acknowledged, or read.
     pub known: BTreeMap<u64, Record>,
     /// Offsets below it may be gone; an acknowledged trim, or where the log was seen to start.
@@ -51,19 +52,19 @@ pub struct Truth {
 impl Truth {
     /// A new partition.
     #[must_use]
-    pub fn new(config: PartitionConfig) -> Truth {
+    pub fn new(config: PartitionSettings) -> Truth {
         let mut truth = Truth { config, ..Truth::default() };
         truth.foresee(&config);
         truth
     }
 
     /// Other settings were asked for: they may hold from now on.
-    pub fn ask(&mut self, config: PartitionConfig) {
+    pub fn ask(&mut self, config: PartitionSettings) {
         self.asked.push(config);
         self.foresee(&config);
     }
 
-    fn foresee(&mut self, config: &PartitionConfig) {
+    fn foresee(&mut self, config: &PartitionSettings) {
         self.retained |= config.retention != Retention::default();
         let Retention { bytes_max, age_max_ms } = config.retention;
         let least = if age_max_ms.is_some() { Some(0) } else { bytes_max };

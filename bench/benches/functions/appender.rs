@@ -10,7 +10,7 @@ pub(crate) fn calls(criterion: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a folder for the log");
     let engine = Engine::open(Config::new(dir.path())).expect("an engine");
     let retention = Retention { bytes_max: Some(512 << 20), ..Retention::default() };
-    let partition = engine.create("p", PartitionConfig { retention, ..PartitionConfig::default() });
+    let partition = engine.create("p", PartitionConfig::default().with_retention(retention));
     let mut appender = partition.expect("a partition").appender().expect("an appender");
     let (value, headers) = ([b'x'; 40], [(&b"venue"[..], Some(&b"XPAR"[..]))]);
     let mut group = criterion.benchmark_group("appender: 40 bytes");

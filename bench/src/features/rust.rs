@@ -199,7 +199,7 @@ pub(super) fn compact(case: &Case<'_>) -> Result<f64> {
     let records = || log.read(ReadFrom::Earliest).to_end().records();
     let bytes = log.info().wait()?.bytes;
     let ((), ns) = timed(|| {
-        log.configure(PartitionConfig { compact: true, ..PartitionConfig::default() }).wait()?;
+        log.configure(PartitionConfig::default().with_compact(true)).wait()?;
         wait_until("compaction", || {
             let has_shrunk = log.info().wait()?.bytes < bytes;
             Ok(has_shrunk && records().next().transpose()?.is_none_or(|(offset, _)| offset.0 >= first))

@@ -191,9 +191,10 @@ struct OwnLog {
 impl OwnLog {
     fn open(bench: &Bench<'_>, dir: &str, backend: BackendSetting, scenario: Scenario) -> Result<OwnLog> {
         let engine = bench.engine(dir, |config| config.threads.backend = backend)?;
-        let mut config = PartitionConfig::default();
+        let config = PartitionConfig::default();
         let kept = (scenario == Scenario::Mixed).then(|| engine.create("kept", config)).transpose()?;
-        config.retention.bytes_max = scenario.discards().then_some(KEPT_BYTES / PARTITIONS as u64);
+        let config =
+            config.with_retention_bytes_max(scenario.discards().then_some(KEPT_BYTES / PARTITIONS as u64));
         let partitions = partitions::open_or_create(&engine, PARTITIONS, config)?;
         if !matches!(scenario, Scenario::New | Scenario::Reopened) {
             engine.prepare().wait()?;

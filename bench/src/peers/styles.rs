@@ -134,9 +134,8 @@ struct Spread {
 
 impl Spread {
     fn open(bench: &Bench<'_>, scratch: &str, about: About, count: usize) -> Result<Box<Spread>> {
-        let (engine, mut config) =
-            (bench.engine(&format!("{scratch}/spread"), |_| {})?, PartitionConfig::default());
-        config.retention.bytes_max = Some(KEPT_BYTES / count as u64);
+        let engine = bench.engine(&format!("{scratch}/spread"), |_| {})?;
+        let config = PartitionConfig::default().with_retention_bytes_max(Some(KEPT_BYTES / count as u64));
         let partitions = crate::partitions::create(&engine, count, config)?;
         let spread = Spread { about, next: AtomicUsize::new(0), partitions, engine };
         fill(bench, |records| spread.append(records))?;

@@ -158,7 +158,7 @@ fn measure(bench: &Bench<'_>, way: Way, pace: Pace, time: Duration) -> Result<Me
     }
     let engine = bench.engine(NAME, |_| {})?;
     let retention = Retention { bytes_max: Some(RETAINED_BYTES), ..Retention::default() };
-    let partition = engine.create(NAME, PartitionConfig { retention, ..PartitionConfig::default() })?;
+    let partition = engine.create(NAME, PartitionConfig::default().with_retention(retention))?;
     quiet(&engine)?;
     let measured = with_costs(&mut || match way {
         Way::Append => drive(&mut Tickets::new(partition.clone(), 1, 4096), pace, time),

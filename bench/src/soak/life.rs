@@ -33,7 +33,7 @@ pub(super) fn live(
     let engine = Engine::open(config.clone())?;
     let mut partitions = Vec::new();
     for id in 0..PARTITIONS {
-        let settings = PartitionConfig { compact: keyed(id), ..PartitionConfig::default() };
+        let settings = PartitionConfig::default().with_compact(keyed(id));
         let name = id.to_string();
         let partition = engine.partition(&name).or_else(|_| engine.create(&name, settings))?;
         tally.checked += check_all(&partition, id, keyed(id), tally.ends[id as usize])?;

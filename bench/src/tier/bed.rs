@@ -57,7 +57,7 @@ impl Bed {
 
     /// A new partition with so many bytes in it.
     pub(super) fn fill(&self, name: &str, bytes: u64, tiered: bool) -> Result<Partition> {
-        let partition = self.engine.create(name, PartitionConfig { tiered, ..Default::default() })?;
+        let partition = self.engine.create(name, PartitionConfig::default().with_tiered(tiered))?;
         load::fill(&partition, bytes, load::RECORD_BYTES, FILL_RECORDS)?;
         quiet(&self.engine)?;
         Ok(partition)

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use thalweg::internal::replacing;
 use thalweg::{Offset, Partition, PartitionConfig, ReadFrom};
 use thalweg_remote::store::Memory;
 use tokio::runtime::Runtime;
@@ -194,7 +195,7 @@ impl Hot {
 impl Stage {
     /// Runs one turn. Its upload covers `backlog` and the appends made during the previous upload.
     fn turn(&self, appends: &mut Appends, hot: &Hot, backlog: &Partition) -> Result<()> {
-        backlog.configure(tiered().with_all_stated()).wait()?;
+        backlog.configure(replacing(tiered())).wait()?;
         for company in order(appends.seen[0].p99.len()) {
             let (time, is_upload) = (appends.time, matches!(company, Company::Upload));
             let partition = if is_upload { &hot.tiered } else { &hot.local };
@@ -269,7 +270,7 @@ fn append(hot: &Partition, per_s: u32, go_on: impl Fn(u64, Instant) -> bool) -> 
 }
 
 fn tiered() -> PartitionConfig {
-    PartitionConfig { tiered: true, ..Default::default() }
+    PartitionConfig::default().with_tiered(true)
 }
 
 /// The names of the objects that hold records.

@@ -511,7 +511,7 @@ ThalwegStatus thalweg_create(const ThalwegLog *log, const char *name, ThalwegPar
 // the omitted settings. `shard=N` chooses the shard of a new partition.
 //
 // In a log with a store, a new partition is `tiered` unless it opts out, and must state `tiered` if it
-// states a `retention`.
+// states a `retention`. So must a first `retention` for an existing one, unless `tiered` was stated before.
 //
 // # Safety
 // `name` and `settings` are C strings.

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::Value;
+use thalweg::config::PartitionSettings;
 use thalweg::internal::{LogExt, block_on};
 use thalweg::{
     AppendError, AttachError, Engine, Log, Offset, Partition, PartitionId, PartitionInfo, ReadFrom, Record,
@@ -99,11 +100,12 @@ impl LogHandle {
     /// As [`Log::open_or_create`].
     pub fn create(&self, name: &str, settings: &str) -> Result<PartitionHandle, Failure> {
         let config = settings::of_partition(settings)?;
+        let is_tiered = PartitionSettings::from(config).tiered;
         let log = self.writer()?;
         // A log that has ended has no store either.
-        log.ended().filter(|_| config.tiered).map_or(Ok(()), Err)?;
+        log.ended().filter(|_| is_tiered).map_or(Ok(()), Err)?;
         // A program still states `tiered` after it has given its store up.
-        operations::check_tiered(config.tiered, || {
+        operations::check_tiered(is_tiered, || {
             thalweg_remote::status(log).is_some() || has_given_up(log) || log.is_guest_with_store()
         })?;
         Ok(PartitionHandle::Writer(log.open_or_create(name, config)?.into()))

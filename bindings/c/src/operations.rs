@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
+use thalweg::config::PartitionSettings;
 use thalweg::detail::{EraseOptions, Erased};
 use thalweg::internal::PartitionExt;
 use thalweg::internal::poll_for;
@@ -106,7 +107,7 @@ pub(crate) fn check_tiered(is_tiered: bool, has_store: impl FnOnce() -> bool) ->
 /// Changes the named settings, and keeps the others.
 pub async fn configure(partition: &Partition, settings: &str) -> Result<(), Failure> {
     let config = settings::of_partition(settings)?;
-    if config.tiered {
+    if PartitionSettings::from(config).tiered {
         check_tiered(!describe(partition).await?.config.tiered, || partition.has_store())?;
     }
     partition.configure(config).await.map_err(|error| partition.named(error))?;

@@ -4,6 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thalweg::PartitionConfig;
+use thalweg::config::PartitionSettings;
 use thalweg::internal::stating;
 
 use crate::status::{Failure, Status};
@@ -46,15 +47,21 @@ pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> 
 
 /// A partition's settings, which state exactly what `settings` names. `shard=N` chooses its shard.
 pub fn of_partition(settings: &str) -> Result<PartitionConfig, Failure> {
-    settings.split_whitespace().try_fold(stating(PartitionConfig::default(), []), |config, setting| {
+    let mut values = PartitionSettings::default();
+    let mut names = Vec::new();
+    let mut shard = None;
+    for setting in settings.split_whitespace() {
         let (name, value) = setting.split_once('=').unzip();
         if name == Some("shard") {
-            let shard = value.and_then(|value| value.parse().ok());
             let invalid = || Failure::new(Status::Invalid, "shard: expected a number from 0");
-            return Ok(config.with_shard(shard.ok_or_else(invalid)?));
+            shard = Some(value.and_then(|value| value.parse().ok()).ok_or_else(invalid)?);
+        } else {
+            values = apply(values, setting)?;
+            names.extend(name);
         }
-        Ok(stating(PartitionConfig { stated: config.stated, ..apply(config, setting)? }, name))
-    })
+    }
+    let config = stating(&values, &names);
+    Ok(shard.map_or(config, |shard| config.with_shard(shard)))
 }
 
 /// The fields of `value`, with names as [`apply`] takes them.

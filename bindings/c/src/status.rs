@@ -398,6 +398,7 @@ impl Coded for TierError {
     fn status(&self) -> Status {
         match self {
             TierError::Stopped => Status::Closed,
+            TierError::Undecided { .. } => Status::Invalid,
             TierError::NotOwner(_) | TierError::Fenced { .. } => Status::NotOwner,
             // The log retries these too: a key may be replaced, and a mount may return.
             TierError::Store(_) | TierError::Behind { .. } | TierError::StaleStore { .. } => {

@@ -269,7 +269,8 @@ class Log:
         program last stated, and keeps the omitted settings. `"shard"` chooses the shard of a new partition.
 
         In a log with a store, a new partition is `tiered` unless it opts out, and must state `tiered` if it
-        states a `retention`.
+        states a `retention`. So must a first `retention` for an existing one, unless `tiered` was stated
+        before.
         """
         if not settings:
             return Partition(self, name, finish(self._native.partition(name, create)))

@@ -8,7 +8,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use thalweg::{AppendError, ControlError, PartitionConfig};
+use thalweg::config::PartitionSettings;
+use thalweg::internal::creating;
+use thalweg::{AppendError, ControlError};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_io::mutex::lock;
 use thalweg_remote::internal::tier::TierExt;
@@ -87,12 +89,12 @@ impl LocalPartitions {
         &self,
         key: PartitionKey,
         name: String,
-        config: PartitionConfig,
+        config: PartitionSettings,
     ) -> Result<TopicPartition, ControlError> {
         let reconciler = &self.reconciler;
         let log = match reconciler.log.partition(&name) {
             Ok(log) => log,
-            Err(_) => reconciler.log.start_create(&name, config).await?,
+            Err(_) => reconciler.log.start_create(&name, creating(config)).await?,
         };
         // A copy from another mode was written as a replica.
         if reconciler.registry.copied_to(key).is_some() {

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use thalweg::config::CompactionTrigger;
+use thalweg::config::{CompactionTrigger, PartitionSettings};
 use thalweg::detail::Watermarks;
-use thalweg::internal::PartitionExt;
-use thalweg::{AppendError, ControlError, LeaderEpoch, Log, Offset, Partition, PartitionConfig, Retention};
+use thalweg::internal::{PartitionExt, replacing};
+use thalweg::{AppendError, ControlError, LeaderEpoch, Log, Offset, Partition, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
 use thalweg_io::mutex::lock;
@@ -39,7 +39,7 @@ pub(crate) type Work = BoxFuture<'static, Result<(), ControlError>>;
 #[derive(Default)]
 pub(crate) struct Wanted {
     pub name: String,
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     trigger: CompactionTrigger,
     /// The total retention, on disk and in the object store together.
     retention: Retention,
@@ -52,7 +52,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Open {
     pub partition: Partition,
     pub marks: Watermarks,
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     trigger: CompactionTrigger,
     /// Whether the engine has refused `config`.
     pub is_misconfigured: bool,
@@ -127,7 +127,7 @@ impl Reconciler {
     pub(crate) fn wanted(&self, key: PartitionKey) -> Option<Wanted> {
         let internal = |name| {
             let tiered = self.tiering.get().is_some();
-            let config = PartitionConfig { compact: true, tiered, ..PartitionConfig::default() };
+            let config = PartitionSettings { compact: true, tiered, ..PartitionSettings::default() };
             Wanted { name, config, ..Wanted::default() }
         };
         let mut wanted = match key {
@@ -190,7 +190,7 @@ impl Reconciler {
         let triggering = (open.trigger != trigger).then(|| open.partition.set_compaction_trigger(trigger));
         let is_retry = std::mem::take(&mut open.is_misconfigured);
         let configuring =
-            (open.config != config || is_retry).then(|| open.partition.configure(config.with_all_stated()));
+            (open.config != config || is_retry).then(|| open.partition.configure(replacing(config)));
         (open.config, open.trigger) = (config, trigger);
         let reconciler = (triggering.is_some() || configuring.is_some()).then(|| self.clone())?;
         Some(Box::pin(async move {

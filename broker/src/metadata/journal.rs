@@ -67,7 +67,7 @@ impl Journal {
 
     /// As [`open`](Self::open), without blocking.
     pub(crate) async fn load(log: &Log) -> Result<(Journal, Found), JournalError> {
-        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true);
         let partition = match log.partition(PARTITION) {
             Ok(partition) => partition,
             Err(_) => log.start_create(PARTITION, config).await?,

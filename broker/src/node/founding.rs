@@ -132,7 +132,7 @@ fn move_groups(log: &Log, values: &mut Found) -> Result<Vec<Change>, JournalErro
     let all = values.take_where(|key| coordinator_of(key).is_some());
     for index in 0..GROUP_PARTITIONS {
         let name = format!("{GROUPS_PREFIX}{index}");
-        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true);
         let journal = Journal::on(log.partition(&name).or_else(|_| log.create(&name, config))?);
         let (mut some, mut bytes) = (Vec::new(), 0);
         for change in all.iter().filter(|it| coordinator_of(&it.key) == Some(index)) {

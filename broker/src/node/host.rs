@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
+use thalweg::config::PartitionSettings;
 use thalweg::detail::Priority;
-use thalweg::{BatchView, LeaderEpoch, Offset, PartitionConfig, Replica};
+use thalweg::{BatchView, LeaderEpoch, Offset, Replica};
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
@@ -143,7 +144,7 @@ impl BrokerHost {
 }
 
 impl Replicas for BrokerHost {
-    fn locate(&self, key: PartitionKey) -> (String, PartitionConfig) {
+    fn locate(&self, key: PartitionKey) -> (String, PartitionSettings) {
         // The engine refuses an empty name, and the replicator retries when the topic's record has come.
         self.replicas.wanted(key).map(|it| (it.name, it.config)).unwrap_or_default()
     }

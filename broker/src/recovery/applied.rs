@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{Log, PartitionConfig, Retention};
+use thalweg::config::PartitionSettings;
+use thalweg::{Log, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::internal::modes::StorageConfig;
 use thalweg_remote::internal::store::Prefixed;
@@ -37,7 +38,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 struct Seen {
     partitions: u32,
     /// None unless a partition is on the disk.
-    config: Option<PartitionConfig>,
+    config: Option<PartitionSettings>,
     /// The total. None if only a remote manifest would have it.
     retention: Option<Retention>,
     is_diskless: bool,

@@ -102,7 +102,7 @@ impl Journals {
     }
 
     pub(super) async fn read(log: &Log, remote: (&dyn ObjectStore, &Tier)) -> Result<Journals, HistoryError> {
-        let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true).with_tiered(true);
         let metadata = match log.partition(PARTITION) {
             Ok(partition) => partition,
             Err(_) => log.start_create(PARTITION, config).await?,

@@ -205,8 +205,8 @@ impl Partitions {
             let partition = self.open[key].partition();
             let config = partition.describe().await.ok_or(WalError::Closed)?.config;
             if config.compact {
-                partition.configure(PartitionConfig { compact: false, ..config }).await?;
-                compacted.push((partition, config));
+                partition.configure(PartitionConfig::default().with_compact(false)).await?;
+                compacted.push(partition);
             }
         }
         let now = now_ms();
@@ -217,8 +217,8 @@ impl Partitions {
         }));
         timeout(MARKERS_TIMEOUT, appending).await.unwrap_or(Err(WalError::Timeout))?;
         self.tier.flush().await?;
-        for (partition, config) in compacted {
-            partition.configure(config).await?;
+        for partition in compacted {
+            partition.configure(PartitionConfig::default().with_compact(true)).await?;
         }
         Ok(())
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use thalweg::config::CompactionTrigger;
-use thalweg::{PartitionConfig, Retention};
+use thalweg::Retention;
+use thalweg::config::{CompactionTrigger, PartitionSettings};
+use thalweg::internal::creating;
 use thalweg_remote::modes::{PartitionOptions, StorageMode};
 use thalweg_remote::tier::KeyCompaction;
 
@@ -291,8 +292,8 @@ impl Settings {
     pub(crate) fn storage(&self) -> PartitionOptions {
         let (mut options, number) =
             (PartitionOptions::new(self.mode()), |name| self.number(name).unsigned_abs());
-        (options.retention, options.disk) = (self.retention(), self.of_partition());
-        options.compaction = self.key_compaction();
+        options = options.with_retention(self.retention()).with_compaction(self.key_compaction());
+        options.disk = creating(self.of_partition());
         let batching = &mut options.buffering.batching;
         batching.batch_bytes = number("remote.storage.batch.size");
         batching.timeout = Duration::from_millis(number("remote.storage.batch.timeout.ms"));
@@ -368,11 +369,11 @@ impl Settings {
 
     /// What the engine does with the topic's partitions.
     #[must_use]
-    pub(crate) fn of_partition(&self) -> PartitionConfig {
+    pub(crate) fn of_partition(&self) -> PartitionSettings {
         let bound = |name| u64::try_from(self.number(name)).ok();
         // Unless they are set the engine cuts by what suits the device.
         let set = |name| self.is_given(name).then(|| bound(name)).flatten();
-        PartitionConfig {
+        PartitionSettings {
             compact: self.compacts() && !self.commits_to_store(),
             retention: self.local_retention(),
             tombstone_age_ms: bound("delete.retention.ms").unwrap_or(u64::MAX),
@@ -380,7 +381,7 @@ impl Settings {
             segment_age_max_ms: set("segment.ms").into_iter().chain(self.half_compaction_lag_ms()).min(),
             segment_bytes_max: set("segment.bytes"),
             tiered: self.is_tiered(),
-            ..PartitionConfig::default()
+            ..PartitionSettings::default()
         }
     }
 

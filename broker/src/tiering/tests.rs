@@ -107,7 +107,7 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
     let log = world.shard.log().clone();
     // The disk would keep a tenth of what comes to wait.
     let retention = Retention { bytes_max: Some(1 << 20), age_max_ms: None };
-    let config = PartitionConfig { retention, tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_retention(retention).with_tiered(true);
     let creating = log.start_create("p", config);
     let p = world.until_done(creating).await.unwrap();
     let store = Arc::new(Hooked::<Silent>::default());

@@ -107,7 +107,7 @@ fn no_command_omits_records_that_may_be_in_tiered_storage() {
     let home = Home::new();
     home.write("config.toml", "");
     let engine = Engine::open(Config::small(home.path("data"))).unwrap();
-    let p = engine.create("p", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    let p = engine.create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     let [_, second] = ["0", "1"].map(|value| p.append(value).wait().unwrap().base_offset);
     engine.close().unwrap();
     assert_eq!(home.run("log read p").quiet(), "0\n1\n");
@@ -135,7 +135,7 @@ fn no_command_omits_records_that_may_be_in_tiered_storage() {
 pub(crate) fn tiered_log(home: &Home, name: &str) -> String {
     let url = format!("file://{}", home.path("bucket").display());
     let engine = thalweg_remote::open(Config::small(home.path("data")), &url).unwrap();
-    let p = engine.create(name, PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    let p = engine.create(name, PartitionConfig::default().with_tiered(true)).unwrap();
     for value in ["0", "1", "2", "3"] {
         p.append_blocking(value).unwrap();
     }

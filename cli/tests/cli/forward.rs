@@ -164,7 +164,7 @@ fn it_stops_where_retention_has_overtaken_it_and_never_guesses_a_position() {
 fn it_stops_if_compaction_has_dropped_a_tombstone_that_it_has_not_forwarded() {
     let rig = Rig::new("");
     let engine = Engine::open(Config::small(rig.log.path("data"))).unwrap();
-    let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(0);
     let table = engine.create("table", config).unwrap();
     table.append_blocking(Record::new("1").with_key("a")).unwrap();
     rig.forward("table=events --once").succeeds();

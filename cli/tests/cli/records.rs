@@ -115,7 +115,7 @@ fn a_range_of_times_has_exactly_its_records_in_a_directory_and_in_a_store() {
     home.write("config.toml", "");
     let url = format!("file://{}", home.path("bucket").display());
     let engine = thalweg_remote::open(thalweg::Config::small(home.path("data")), &url).unwrap();
-    let p = engine.create("p", thalweg::PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    let p = engine.create("p", thalweg::PartitionConfig::default().with_tiered(true)).unwrap();
     for times in [[1000, 9_000_000], [2000, 500], [3000, 2500]] {
         p.append_blocking(times.map(|ms| thalweg::Record::new(ms.to_string()).at_ms(ms))).unwrap();
     }

@@ -27,7 +27,7 @@ fn with_store() -> Home {
     let config = TierConfig { upload_age_max_ms: 1 << 40, ..TierConfig::default() };
     let tier = Tier::start(engine.log(), store, copy, config, false).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let tiered = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+    let tiered = PartitionConfig::default().with_tiered(true);
     let partitions = ["a", "b"].map(|name| engine.create(name, tiered).unwrap());
     for round in 0..6 {
         for partition in &partitions[..if round < 3 { 2 } else { 1 }] {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use thalweg::config::PartitionSettings;
 use thalweg::internal::FeedItem;
-use thalweg::{Log, PartitionConfig, PartitionId};
+use thalweg::{Log, PartitionId};
 use thalweg_io::mutex::lock;
 
 use crate::controller::Request;
@@ -86,7 +87,7 @@ impl Replicator {
         node: NodeId,
         registration: Registration,
         log: Log,
-        locate: impl Fn(PartitionKey) -> (String, PartitionConfig) + Send + 'static,
+        locate: impl Fn(PartitionKey) -> (String, PartitionSettings) + Send + 'static,
     ) -> Replicator {
         let locate = Mutex::new(locate);
         let replicas = move |key| lock(&locate)(key);

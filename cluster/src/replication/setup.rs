@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use thalweg::config::PartitionSettings;
 use thalweg::detail::{Priority, ReplicaInfo};
-use thalweg::{
-    AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaError,
-};
+use thalweg::internal::creating;
+use thalweg::{AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, Replica, ReplicaError};
 
 use crate::image::{NodeId, PartitionKey};
 use crate::planted::{Planted, planted};
@@ -34,7 +34,7 @@ pub trait Replicas: Send + Sync + 'static {
     ///
     /// A `tombstone_age_ms` of [`u64::MAX`] promises that the replica has removed no tombstone since the ISR
     /// was last full. A follower that has crashed then need not copy a compacted partition again.
-    fn locate(&self, key: PartitionKey) -> (String, PartitionConfig);
+    fn locate(&self, key: PartitionKey) -> (String, PartitionSettings);
 
     /// Is called whenever a replica is opened for a new role. Returns the offset up to which the partition is
     /// in an object store or was deleted. No leader ends before it, and an empty follower starts there,
@@ -74,8 +74,8 @@ pub trait Replicas: Send + Sync + 'static {
     }
 }
 
-impl<F: Fn(PartitionKey) -> (String, PartitionConfig) + Send + Sync + 'static> Replicas for F {
-    fn locate(&self, key: PartitionKey) -> (String, PartitionConfig) {
+impl<F: Fn(PartitionKey) -> (String, PartitionSettings) + Send + Sync + 'static> Replicas for F {
+    fn locate(&self, key: PartitionKey) -> (String, PartitionSettings) {
         self(key)
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct Local {
     key: PartitionKey,
     epoch: LeaderEpoch,
     name: String,
-    config: PartitionConfig,
+    config: PartitionSettings,
     checkpoint: Option<Checkpoint>,
 }
 
@@ -119,7 +119,7 @@ impl Local {
     async fn open(&self) -> Result<Opened, ReplicaError> {
         let replica = match self.log.partition(&self.name) {
             Ok(partition) => partition.to_replica().await?,
-            Err(_) => self.log.create_replica(&self.name, self.config, self.shard).await?,
+            Err(_) => self.log.create_replica(&self.name, creating(self.config), self.shard).await?,
         };
         let remote_end = self.replicas.opened(self.key, &replica).await;
         replica.write(self.epoch).submit().await?;

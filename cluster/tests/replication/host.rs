@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use thalweg::detail::ReplicaInfo;
+use thalweg::internal::replacing;
 use thalweg::{BatchView, Config, FetchOptions, OwnedShard, PartitionConfig, Replica};
 use thalweg_cluster::image::{NodeId, PartitionKey, Registration};
 use thalweg_cluster::replication::{ReplicationConfig, Replicator};
@@ -57,7 +58,7 @@ fn engine_config() -> Config {
 }
 
 fn compacted() -> PartitionConfig {
-    PartitionConfig { compact: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_compact(true)
 }
 
 impl Host {
@@ -95,15 +96,11 @@ impl Host {
         let registration = Registration::new(self.directory, random.draw(), None);
         let tombstone_age_ms = self.tombstone_age_ms.clone();
         let locate = move |key: PartitionKey| {
-            (
-                key.to_string(),
-                PartitionConfig {
-                    compact: key.topic == COMPACTED,
-                    tombstone_age_ms: tombstone_age_ms.load(Ordering::Relaxed),
-                    segment_age_max_ms: (key.topic == SEALED).then_some(10),
-                    ..PartitionConfig::default()
-                },
-            )
+            let config = PartitionConfig::default()
+                .with_compact(key.topic == COMPACTED)
+                .with_tombstone_age_ms(tombstone_age_ms.load(Ordering::Relaxed))
+                .with_segment_age_max_ms((key.topic == SEALED).then_some(10));
+            (key.to_string(), config.into())
         };
         let replicator = Replicator::new(config, self.id, registration, shard.log().clone(), locate);
         self.running = Some(Process { replicator, producers: Vec::new(), applied: 0, deadline: None, shard });
@@ -129,11 +126,11 @@ impl Host {
     /// Stops tombstones from expiring, as a broker does while a replica is out of sync.
     pub(crate) fn keep_tombstones(&mut self, key: PartitionKey) {
         self.tombstone_age_ms.store(u64::MAX, Ordering::Relaxed);
-        self.configure(key, PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() });
+        self.configure(key, compacted().with_tombstone_age_ms(u64::MAX));
     }
 
     pub(crate) fn stop_compaction(&mut self, key: PartitionKey) {
-        self.configure(key, PartitionConfig { compact_lag_ms: u64::MAX, ..compacted() });
+        self.configure(key, compacted().with_compact_lag_ms(u64::MAX));
     }
 
     fn configure(&mut self, key: PartitionKey, config: PartitionConfig) {
@@ -142,7 +139,7 @@ impl Host {
             .as_mut()
             .unwrap()
             .shard
-            .block_on(replica.partition().configure(config.with_all_stated()))
+            .block_on(replica.partition().configure(replacing(config)))
             .unwrap();
     }
 

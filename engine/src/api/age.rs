@@ -3,7 +3,7 @@
 use crate::api::log::Log;
 use crate::clock::{Belief, ClockGuard};
 use crate::config::memory::Memory;
-use crate::config::{PartitionConfig, Retention};
+use crate::config::{PartitionSettings, Retention};
 use crate::ids::Offset;
 use crate::maintain::expire::ExpiryScan;
 use crate::maintain::scan::KeyScan;
@@ -13,7 +13,7 @@ use crate::record::{AgeRule, StateSnapshot};
 pub trait AgeExt {
     /// The rule that determines the age of records in the partition `name`.
     #[must_use]
-    fn age_rule(&self, name: &str, config: &PartitionConfig) -> AgeRule;
+    fn age_rule(&self, name: &str, config: &PartitionSettings) -> AgeRule;
 
     /// Whether a derived state [is announced](crate::internal::OpaqueFormat::with_derived_state) for
     /// partitions of this name.
@@ -51,7 +51,7 @@ pub trait AgeExt {
 }
 
 impl AgeExt for Log {
-    fn age_rule(&self, name: &str, config: &PartitionConfig) -> AgeRule {
+    fn age_rule(&self, name: &str, config: &PartitionSettings) -> AgeRule {
         AgeRule::of(self.has_derived_state(name), config.expire_by_timestamp)
     }
 

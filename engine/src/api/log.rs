@@ -13,7 +13,7 @@ use thalweg_io::{Clock, monotonic, small_file};
 use crate::api::backup::BackupSource;
 use crate::api::creating::Creating;
 use crate::api::guests::guest::{Guest, changed, reply};
-use crate::api::guests::protocol::{Call, Reply, Settings};
+use crate::api::guests::protocol::{Call, Reply};
 use crate::api::log_ext::LogExt;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::partition_ext::PartitionExt;
@@ -21,6 +21,7 @@ use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
 use crate::clock::ClockGuard;
+use crate::config::StoredSettings;
 use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig};
 use crate::files::store_record::STORE_NAME;
 use crate::ids::PartitionId;
@@ -286,8 +287,8 @@ impl Log {
     }
 
     /// Creates a partition, and waits until the creation is durable. [`PartitionConfig::with_shard`] chooses
-    /// its shard. If the data directory has an object store, it is [`tiered`](PartitionConfig::tiered) unless
-    /// it opts out.
+    /// its shard. If the data directory has an object store, it is
+    /// [`tiered`](crate::config::PartitionSettings::tiered) unless it opts out.
     ///
     /// # Errors
     /// [`ControlError::NameTaken`], [`ControlError::BadName`], [`ControlError::UnclearTiering`], and those of
@@ -301,8 +302,8 @@ impl Log {
     ///
     /// An existing partition takes each [stated](PartitionConfig) value that differs from the one that the
     /// program last stated, so a restart does not undo an operator's [`configure`](Partition::configure).
-    /// The first statement to a partition from a release before 0.3.0, or from a recovery, applies nothing
-    /// that keeps less, and logs a warning instead.
+    /// In a partition from a release before 0.3.0, or from a recovery, the first statement of each setting is
+    /// not applied if it keeps less, and logs a warning instead.
     ///
     /// # Errors
     /// As [`create`](Self::create) and `configure`. On the thread of an [`OwnedShard`](crate::OwnedShard),
@@ -335,12 +336,15 @@ impl Log {
 
     /// Starts to create a partition. Many creations can be in flight at once.
     pub fn start_create(&self, name: &str, config: PartitionConfig) -> Creating {
-        // The default is applied last, because it is no part of the program's statement.
-        let config = config.for_opening();
         let has_store = self.inner.skips_default_tiering.get().is_none()
             && self.inner.backups.get().is_some_and(|it| small_file::exists(&it.root, STORE_NAME));
-        match if has_store { config.with_default_tiering() } else { Some(config) } {
-            Some(config) => self.start_create_as(name, config),
+        let settings = if has_store {
+            StoredSettings::created_with_store(config)
+        } else {
+            Some(StoredSettings::created(config))
+        };
+        match settings {
+            Some(settings) => self.start_create_as(name, settings, config.shard()),
             None => {
                 let refusal = ControlError::UnclearTiering { name: name.to_owned() };
                 Creating { log: self.clone(), started: Some(Err(refusal)) }
@@ -360,8 +364,7 @@ impl Log {
         if self.is_guest() {
             return OpeningReplica::new(async { Err(AppendError::OwnerOnly("replicas".into()).into()) });
         }
-        let config = shard.map_or(config, |shard| config.with_shard(shard));
-        let creating = self.start_create_as(name, config.for_opening());
+        let creating = self.start_create_as(name, StoredSettings::created(config), shard.or(config.shard()));
         OpeningReplica::new(async { Ok(creating.await?) })
     }
 
@@ -371,8 +374,8 @@ impl Log {
         &self.inner.limits
     }
 
-    fn check_settings(&self, config: &PartitionConfig) -> Result<(), ControlError> {
-        match config.shard() {
+    fn check_settings(&self, config: &StoredSettings, shard: Option<usize>) -> Result<(), ControlError> {
+        match shard {
             Some(wanted) if wanted >= self.shards() => {
                 Err(ControlError::NoSuchShard { wanted, shards: self.shards() })
             }
@@ -381,17 +384,23 @@ impl Log {
     }
 
     /// Starts to create a partition that stores `config` as it is, with or without a statement.
-    pub(super) fn start_create_as(&self, name: &str, config: PartitionConfig) -> Creating {
-        let serves = |shard: usize| match config.shard() {
-            Some(wanted) => shard == wanted,
-            None => self.inner.links[shard].mailbox.refusal().is_none(),
+    pub(super) fn start_create_as(
+        &self,
+        name: &str,
+        config: StoredSettings,
+        shard: Option<usize>,
+    ) -> Creating {
+        let serves = |at: usize| match shard {
+            Some(wanted) => at == wanted,
+            None => self.inner.links[at].mailbox.refusal().is_none(),
         };
         let checked = check_name(name, self.inner.limits.name_bytes_max)
-            .and_then(|()| self.check_settings(&config))
+            .and_then(|()| self.check_settings(&config, shard))
             .and_then(|()| Ok(self.check_process()?));
         if let Some(guest) = self.guest() {
-            let ask =
-                |()| (name.into(), guest.ask(self, Call::Create(name.into(), Settings::of(config)), changed));
+            let ask = |()| {
+                (name.into(), guest.ask(self, Call::Create(name.into(), Box::new(config), shard), changed))
+            };
             return Creating { log: self.clone(), started: Some(checked.map(ask)) };
         }
         let reserved = checked.and_then(|()| self.inner.directory.reserve(name, serves));

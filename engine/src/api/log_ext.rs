@@ -11,10 +11,11 @@ use thalweg_io::mutex::lock;
 use thalweg_io::priority;
 
 use crate::api::creating::Creating;
+use crate::api::erase::CURSORS_PARTITION;
 use crate::api::feed::Feed;
 use crate::api::log::Log;
 use crate::api::ticket::Ticket;
-use crate::config::PartitionConfig;
+use crate::config::{PartitionSettings, StoredSettings};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
@@ -31,9 +32,9 @@ pub trait LogExt {
     /// Only the first call has an effect, and it is not stored.
     fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority);
 
-    /// As [`Log::start_create`], for a partition whose program's last statement is lost. Its next one then
-    /// applies nothing that keeps less, because that may undo an operator's change.
-    fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating;
+    /// As [`Log::start_create`], for a partition whose program's last statement is lost. The next one of each
+    /// setting is not applied if it keeps less, because that may undo an operator's change.
+    fn start_recreate(&self, name: &str, settings: PartitionSettings) -> Creating;
 
     /// Makes new partitions local unless they are set to be tiered, even if the data directory has a store.
     fn skip_default_tiering(&self);
@@ -55,6 +56,10 @@ pub trait LogExt {
 
     /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
     fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>>;
+
+    /// The sorted names of the partitions that are local only because nobody has stated `tiered`. They
+    /// include no replica, and not the log's own partition.
+    fn undecided(&self) -> impl Future<Output = Vec<Arc<str>>> + Send;
 
     /// The new starts of the partitions that were trimmed, but whose remote ranges do not show that yet.
     fn pending_trims(&self) -> impl Future<Output = BTreeMap<PartitionId, Offset>> + Send;
@@ -124,8 +129,8 @@ pub trait LogExt {
 }
 
 impl LogExt for Log {
-    fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating {
-        self.start_create_as(name, config.without_statement())
+    fn start_recreate(&self, name: &str, settings: PartitionSettings) -> Creating {
+        self.start_create_as(name, StoredSettings::recovered(settings), None)
     }
 
     fn skip_default_tiering(&self) {
@@ -162,6 +167,16 @@ impl LogExt for Log {
     fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         Ticket::query(&link.mailbox, QueryRequest::UploadBacklog)
+    }
+
+    async fn undecided(&self) -> Vec<Arc<str>> {
+        let mut names = Vec::new();
+        for link in self.links() {
+            names.extend(Ticket::query(&link.mailbox, QueryRequest::Undecided).await.unwrap_or_default());
+        }
+        names.retain(|name| **name != *CURSORS_PARTITION);
+        names.sort_unstable();
+        names
     }
 
     async fn pending_trims(&self) -> BTreeMap<PartitionId, Offset> {

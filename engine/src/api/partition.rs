@@ -6,6 +6,7 @@ use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::reader::Reader;
 use crate::api::ticket::Ticket;
 use crate::append::admit::check_batch_shape;
+use crate::config::stated::SettingsChange;
 use crate::config::trigger::CompactionTrigger;
 use crate::config::{LimitsConfig, PartitionConfig};
 use crate::ids::{Offset, PartitionId};
@@ -296,7 +297,8 @@ impl Partition {
     /// [`ControlError::BeyondEnd`]; [`ControlError::HistoryUnknown`] for a tiered, compacted partition before
     /// tiered storage has started.
     pub fn trim_local(&self, local_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
-        self.link.control(Control::Trim { partition: self.id, log_start: local_start })
+        let control = Control::Trim { partition: self.id, log_start: local_start };
+        self.link.send_control(control, TrimKind::Local, None)
     }
 
     /// Lets a partition that was never written to begin at `offset`, because a snapshot or remote storage has
@@ -316,13 +318,13 @@ impl Partition {
     /// Applies the settings that `config` [states](PartitionConfig), and keeps the others.
     ///
     /// # Errors
-    /// [`ControlError::UnclearSetting`] for a `config` without a `with_` method, if it states nothing or
-    /// would leave a setting in place that deletes records; and other [`ControlError`]s.
+    /// [`ControlError::UnclearTiering`] for a first `retention` in a log with a store, unless `tiered` is or
+    /// was stated; and other [`ControlError`]s.
     pub fn configure(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
         if let Err(error) = self.check_shard(&config) {
             return Ticket::ready(Err(error));
         }
-        self.link.control(Control::Configure { partition: self.id, config: config.without_statement() })
+        self.link.configure(self.id, SettingsChange::Configure(config))
     }
 
     pub(super) fn check_shard(&self, config: &PartitionConfig) -> Result<(), ControlError> {
@@ -358,9 +360,15 @@ impl std::fmt::Debug for Partition {
 }
 
 impl ShardLink {
-    /// Requests a change to the partition table.
-    pub(super) fn control(&self, control: Control) -> Ticket<Result<PartitionId, ControlError>> {
-        self.send_control(control, TrimKind::Local, None)
+    /// Requests a change to a partition's settings.
+    pub(super) fn configure(
+        &self,
+        id: PartitionId,
+        change: SettingsChange,
+    ) -> Ticket<Result<PartitionId, ControlError>> {
+        let slot = Arc::new(Slot::new());
+        let request = ControlRequest::configure(id, change, Some(slot.clone().into()));
+        Ticket::send(&self.mailbox, slot, None, Request::Control(request))
     }
 
     /// Requests a change to the partition table that also adds or removes a name.
@@ -376,7 +384,7 @@ impl ShardLink {
     ) -> Ticket<Result<PartitionId, ControlError>> {
         let slot = Arc::new(Slot::new());
         let reply = Some(ControlReply { slot: slot.clone(), naming });
-        let request = ControlRequest { control: control.into(), trim, reply };
+        let request = ControlRequest { control: control.into(), trim, change: None, reply };
         Ticket::send(&self.mailbox, slot, None, Request::Control(request))
     }
 }

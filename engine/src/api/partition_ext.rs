@@ -7,7 +7,8 @@ use crate::api::archive::probe;
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
-use crate::config::PartitionConfig;
+use crate::config::stated::SettingsChange;
+use crate::config::{PartitionConfig, Retention};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
@@ -44,6 +45,12 @@ pub trait PartitionExt {
 
     /// What [`open_or_create`](crate::Log::open_or_create) does with an existing partition.
     fn restate(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>>;
+
+    /// Makes a tiered partition local and undecided, with this `retention`, in one durable change. The
+    /// program's next opening applies its `tiered` and `retention` again. The `store_retention` stays,
+    /// without effect until the partition is tiered. Only call it if the store lacks the partition. A guest
+    /// cannot.
+    fn make_undecided(&self, retention: Retention) -> Ticket<Result<PartitionId, ControlError>>;
 
     /// Whether its engine [owns a tier](crate::internal::own_tier).
     #[must_use]
@@ -102,8 +109,12 @@ impl PartitionExt for Partition {
         if checked.is_err() || config.states_nothing() {
             return Ticket::ready(checked.map(|()| self.id));
         }
-        let stated = Box::new(config.for_opening());
+        let stated = Box::new(config);
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::Restate(self.id, stated, slot))
+    }
+
+    fn make_undecided(&self, retention: Retention) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.configure(self.id, SettingsChange::MakeUndecided(retention))
     }
 
     fn has_store(&self) -> bool {

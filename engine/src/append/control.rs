@@ -2,8 +2,8 @@
 
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
-use crate::config::PartitionConfig;
 use crate::config::codec::format_version;
+use crate::config::stated::{SettingsChange, StoredSettings};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
@@ -19,8 +19,8 @@ pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
 }
 
 /// Keeps newer settings out of a directory that must stay at an earlier version. It does without statements.
-fn fit_to_format(config: PartitionConfig, version: u8) -> Result<PartitionConfig, ControlError> {
-    let fitting = [config, config.without_statement()].into_iter().find(|it| format_version(it) <= version);
+fn fit_to_format(config: StoredSettings, version: u8) -> Result<StoredSettings, ControlError> {
+    let fitting = [config, config.values.into()].into_iter().find(|it| format_version(it) <= version);
     fitting.ok_or_else(|| {
         let reason = "a cluster's node keeps its format; leave compress, expire_by_timestamp and \
                       store_retention off";
@@ -33,14 +33,15 @@ fn admit_settings(
     pipeline: &Pipeline,
     state: &State,
     id: PartitionId,
-    request: &PartitionConfig,
-) -> Result<PartitionConfig, ControlError> {
+    change: &SettingsChange,
+) -> Result<StoredSettings, ControlError> {
     let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
     let present = state.partitions.config_in_flight(id).unwrap_or(&known.config);
-    if let Some(setting) = request.unclear_setting(present) {
-        return Err(ControlError::UnclearSetting { partition: id, setting });
+    let config = present.after(change);
+    if let SettingsChange::MakeUndecided(_) = change {
+        // The store lacks the partition, so the checks below have nothing to protect.
+        return fit_to_format(config, pipeline.mailbox.format_version());
     }
-    let config = present.after(request);
     let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
     if present.tiered && !config.tiered && loses_tombstones {
         return Err(ControlError::StaysTiered(id));
@@ -49,6 +50,9 @@ fn admit_settings(
     let owns_store = pipeline.mailbox.gate.get().is_some();
     if present.tiered && !config.tiered && owns_store && state.has_remote_prefix(id, known) {
         return Err(ControlError::OnlyInStore { partition: id, local_start: known.log_start });
+    }
+    if owns_store && known.replica.is_none() && present.must_state_tiered(&config) {
+        return Err(ControlError::UnclearTiering { name: known.name.to_string() });
     }
     // A partition that was tiered may still have records in the store, which its limits apply to.
     if config.lacks_tiered() && !present.tiered && !present.lacks_tiered() {
@@ -120,7 +124,7 @@ fn create(
     state: &mut State,
     id: &mut PartitionId,
     name: &str,
-    config: &mut PartitionConfig,
+    config: &mut StoredSettings,
 ) -> Result<(), ControlError> {
     *config = fit_to_format(*config, pipeline.mailbox.format_version())?;
     let limit = pipeline.config.limits.partitions_max;
@@ -138,7 +142,7 @@ pub(super) fn take_control(
     request: ControlRequest,
     formed: &mut Formed,
 ) {
-    let ControlRequest { mut control, trim, mut reply } = request;
+    let ControlRequest { mut control, trim, change, mut reply } = request;
     if let Err(error) = spare_appender(state, &control, trim) {
         return refuse(reply, error);
     }
@@ -190,7 +194,8 @@ pub(super) fn take_control(
             *control = trim_disk(pipeline, state, *partition, start);
         }
         Control::Configure { partition, config } => {
-            match admit_settings(pipeline, state, *partition, config) {
+            let change = change.expect("a request to configure has its change");
+            match admit_settings(pipeline, state, *partition, &change) {
                 Ok(admitted) => *config = admitted,
                 Err(error) => return refuse(reply, error),
             }

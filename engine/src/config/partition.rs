@@ -2,17 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::Stated;
-
 /// How long a partition's records are kept. If both limits are set, the stricter one applies.
 ///
 /// ```
 /// # use thalweg::*;
 /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
-/// let mut config = PartitionConfig::default();
-/// config.retention.age_max_ms = Some(7 * 24 * 3_600_000);
-/// config.retention.bytes_max = Some(10 << 30);
-/// engine.create("clicks", config)?;
+/// let retention = Retention { bytes_max: Some(10 << 30), age_max_ms: Some(7 * 24 * 3_600_000) };
+/// engine.create("clicks", PartitionConfig::default().with_retention(retention))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -27,26 +23,20 @@ pub struct Retention {
     pub age_max_ms: Option<u64>,
 }
 
-/// A partition's settings. What they state is applied, and what they omit stays.
-///
-/// A field is stated if it differs from its default. A `with_` method states any value, and so turns a
-/// setting off again. The settings in a [`PartitionInfo`](crate::PartitionInfo) state every field.
+/// The values of a partition's settings, as [`PartitionInfo`](crate::PartitionInfo) reports them. No call
+/// takes them: state a change with a [`PartitionConfig`](crate::PartitionConfig).
 ///
 /// ```
 /// # use thalweg::*;
 /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
-/// let mut config = PartitionConfig::default();
-/// config.compact = true; // keeps the last record of each key
-/// config.retention.bytes_max = Some(1 << 30);
-/// let prices = engine.open_or_create("prices", config)?;
-///
-/// prices.configure(PartitionConfig::default().with_retention_bytes_max(None)).wait()?;
-/// assert!(prices.info().wait()?.config.compact);
+/// let prices = engine.create("prices", PartitionConfig::default().with_compact(true))?;
+/// let settings = prices.info().wait()?.config;
+/// assert!(settings.compact && settings.retention.age_max_ms.is_none());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct PartitionConfig {
+pub struct PartitionSettings {
     /// How long records are kept on disk. Default: forever. It also applies to a compacted partition.
     pub retention: Retention,
     /// How long a `tiered` partition keeps its records in all. What exceeds it leaves the object store and
@@ -82,32 +72,30 @@ pub struct PartitionConfig {
     /// turn this back on for a compacted partition: trims and retention may have removed tombstones since.
     /// A log with a store refuses to turn it off while some records are only there.
     ///
-    /// A new partition is tiered by default if its data directory has a store. To keep it local, call
-    /// [`with_tiered(false)`](Self::with_tiered): assigning `false` to the field states nothing. With a
-    /// `retention` and no `store_retention`, it must state this setting. Replicas are local by default.
+    /// A new partition is tiered by default if its data directory has a store, unless it is a replica. An
+    /// existing local one for which nobody has stated this setting is then *undecided*: uploads and the close
+    /// fail with its name. Until this setting is stated, a first `retention` is refused, unless the partition
+    /// is tiered and has a `store_retention`. So is a shorter `retention` for an undecided partition.
     pub tiered: bool,
     /// Compress the records on disk: large batches as they are committed, and the others when sealing or a
     /// rewrite copies them. Readers get the same batches, and `retention` counts the compressed bytes. A
     /// change applies to what is written from then on. Default: false.
     pub compress: bool,
-    /// Which settings are stated. The `with_` methods maintain this field, so leave it at its default.
-    #[serde(skip)]
-    pub stated: Stated,
 }
 
-impl PartitionConfig {
+impl PartitionSettings {
     /// Whether it limits what an object store keeps, but uploads nothing.
     pub(crate) fn lacks_tiered(&self) -> bool {
         !self.tiered && self.store_retention != Retention::default()
     }
 }
 
-/// The default of [`PartitionConfig::tombstone_age_ms`].
+/// The default of [`PartitionSettings::tombstone_age_ms`].
 const TOMBSTONE_AGE_MS_DEFAULT: u64 = 86_400_000;
 
-impl Default for PartitionConfig {
-    fn default() -> PartitionConfig {
-        PartitionConfig {
+impl Default for PartitionSettings {
+    fn default() -> PartitionSettings {
+        PartitionSettings {
             retention: Retention::default(),
             store_retention: Retention::default(),
             expire_by_timestamp: false,
@@ -118,7 +106,6 @@ impl Default for PartitionConfig {
             segment_bytes_max: None,
             tiered: false,
             compress: false,
-            stated: Stated::default(),
         }
     }
 }

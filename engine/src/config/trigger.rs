@@ -18,8 +18,8 @@ pub struct CompactionTrigger {
     /// Compact when this share of the sealed bytes is dirty, 0 to 1.
     ///
     /// The default is one half. With the default, a partition that has a
-    /// [`segment_age_max_ms`](crate::PartitionConfig::segment_age_max_ms) is also compacted when a record has
-    /// been dirty for that long, for 5 s, and for a second per MB that would be rewritten.
+    /// [`segment_age_max_ms`](crate::config::PartitionSettings::segment_age_max_ms) is also compacted when a
+    /// record has been dirty for that long, for 5 s, and for a second per MB that would be rewritten.
     pub dirty_ratio_min: Option<f64>,
     /// Compact when a record has been dirty for this long, ms, whatever the ratio.
     pub dirty_age_max_ms: Option<u64>,

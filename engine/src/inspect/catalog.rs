@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::manifest::{Change, Manifest, TieredPrefix};
 use crate::wal::control::Control;
@@ -46,7 +46,7 @@ pub(super) fn plan_catalog(
         if !made.contains_key(id) && !deleted.contains(id) {
             let name = format!("partition-{id}");
             let name = if names.contains(&*name) { format!("{name}-repaired") } else { name };
-            made.insert(*id, (name, PartitionConfig::default()));
+            made.insert(*id, (name, StoredSettings::default()));
         }
     }
     for (partition, (name, config)) in made {

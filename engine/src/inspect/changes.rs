@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::manifest::{Change, SegmentKind, TieredPrefix};
 use crate::wal::control::Control;
 
@@ -32,8 +32,8 @@ pub struct DumpedSettings {
     pub store_age_max_ms: Option<u64>,
 }
 
-impl From<&PartitionConfig> for DumpedSettings {
-    fn from(config: &PartitionConfig) -> DumpedSettings {
+impl From<&StoredSettings> for DumpedSettings {
+    fn from(config: &StoredSettings) -> DumpedSettings {
         DumpedSettings {
             compact: config.compact,
             bytes_max: config.retention.bytes_max,

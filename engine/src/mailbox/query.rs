@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
+use crate::config::{PartitionConfig, PartitionSettings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
@@ -49,6 +49,8 @@ pub(crate) enum QueryRequest {
     /// The response is each partition's new start.
     PendingTrims(Arc<Slot<Option<BTreeMap<PartitionId, Offset>>>>),
     DescribeBacklog(Arc<str>),
+    /// The response is the names of the undecided partitions.
+    Undecided(Arc<Slot<Option<Vec<Arc<str>>>>>),
     /// Verifies the first segment whose file number is at least the given one.
     Check(FileNumber, Arc<Slot<Option<CheckedSegment>>>),
     /// The response is `None` for a partition that is not a replica.
@@ -112,6 +114,7 @@ impl QueryRequest {
             QueryRequest::Restate(_, _, slot) => slot.fill(Err(error.into())),
             QueryRequest::Derived(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
+            QueryRequest::Undecided(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),
             QueryRequest::DescribeReplica(_, slot) => slot.fill(None),
             QueryRequest::Pin(_, slot) => slot.fill(None),
@@ -144,8 +147,8 @@ pub struct PartitionInfo {
     pub id: PartitionId,
     /// Its name.
     pub name: String,
-    /// Its settings. They state every field, so `configure` applies any value that you assign to one.
-    pub config: PartitionConfig,
+    /// The values of its settings.
+    pub config: PartitionSettings,
     /// First offset kept, on disk or in tiered storage. In a log that was opened without its store, this is
     /// `local_start`, and the store may have earlier records.
     pub log_start: Offset,

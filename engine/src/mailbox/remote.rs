@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::config::PartitionConfig;
+use crate::config::PartitionSettings;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::query::QueryRequest;
@@ -357,7 +357,7 @@ pub struct StoredPartition {
     /// Its name.
     pub name: Arc<str>,
     /// Its settings.
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     /// Its offsets.
     pub range: Range<Offset>,
     /// The size of its batches.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use thalweg_io::Nanos;
 
+use crate::config::stated::{SettingsChange, StoredSettings};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{Ack, AppendError, Appended};
@@ -181,7 +182,29 @@ pub(crate) struct ControlRequest {
     pub control: Box<Control>,
     /// Other changes than a trim ignore it.
     pub trim: TrimKind,
+    /// What a [`Control::Configure`] asks for. The shard derives that control's settings from it.
+    pub change: Option<Box<SettingsChange>>,
     pub reply: Option<ControlReply>,
+}
+
+impl ControlRequest {
+    /// A request to change a partition's settings.
+    pub(crate) fn configure(
+        partition: PartitionId,
+        change: SettingsChange,
+        reply: Option<ControlReply>,
+    ) -> Self {
+        let control = Box::new(Control::Configure { partition, config: StoredSettings::default() });
+        ControlRequest { control, trim: TrimKind::Local, change: Some(Box::new(change)), reply }
+    }
+
+    /// The partition for which the request states `tiered`, if any.
+    pub(crate) fn decided_partition(&self) -> Option<PartitionId> {
+        match *self.control {
+            Control::Configure { partition, .. } if self.change.as_ref()?.states_tiered() => Some(partition),
+            _ => None,
+        }
+    }
 }
 
 /// Why a change to the partition table failed.
@@ -283,9 +306,9 @@ pub enum ControlError {
     /// The settings have a `store_retention`, but are not `tiered`.
     #[error("store_retention needs `tiered`: without it, no record reaches the object store")]
     NotTiered,
-    /// A new partition of a log with a store has a `retention`, and does not state `tiered`.
+    /// A partition of a log with a store would get a `retention`, and nobody has stated `tiered` for it.
     #[error(
-        "partition {name:?} has a retention in a log with an object store, so it must state `tiered`: with \
+        "partition {name:?} gets a retention in a log with an object store, so it must state `tiered`: with \
          tiered=true, records that leave the disk stay in the store; with tiered=false, they are deleted and \
          nothing is uploaded. In Rust, call `with_tiered`"
     )]
@@ -293,21 +316,6 @@ pub enum ControlError {
     UnclearTiering {
         /// The partition's name.
         name: String,
-    },
-    /// The settings for `configure` were built from fields alone, and leave a setting at its default that the
-    /// partition has. Releases before 0.3.0 reset it, so the call does not guess.
-    #[error(
-        "partition {partition} has set {setting}, and it is unclear whether to keep that or to reset it: \
-         state each change with a `with_` method of `PartitionConfig`, or call `with_all_stated` to replace \
-         all settings"
-    )]
-    #[non_exhaustive]
-    UnclearSetting {
-        /// The partition.
-        partition: PartitionId,
-        /// The setting's name.
-        #[serde(deserialize_with = "crate::config::stated::deserialize_name")]
-        setting: &'static std::primitive::str,
     },
     /// The chosen shard does not exist.
     #[error("there is no shard {wanted}; the log has {shards}")]

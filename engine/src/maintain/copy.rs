@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use thalweg_io::Reactor;
 
-use crate::config::PartitionConfig;
+use crate::config::PartitionSettings;
 use crate::ids::Offset;
 use crate::maintain::MaintainError;
 use crate::maintain::compact::{Keep, Rule, compact_batch};
@@ -56,7 +56,7 @@ pub(super) async fn compaction_of(
 }
 
 fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
-    let PartitionConfig { tombstone_age_ms, compact_lag_ms, .. } = *stretch.config;
+    let PartitionSettings { tombstone_age_ms, compact_lag_ms, .. } = stretch.config.values;
     let end = stretch.runs.last().map_or(Offset(0), |run| run.end_offset);
     let (grace_end, tombstone_age_ms) = match stretch.age {
         // A tombstone's age counts from its first compaction. That time is lost on restart, but it was after

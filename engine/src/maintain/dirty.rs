@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::PartitionConfig;
+use crate::config::PartitionSettings;
 use crate::config::memory::KEYS_MAX;
 use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -35,7 +35,7 @@ pub(super) fn ripe_runs<'a>(
     partition: &'a Partition,
     now_ms: i64,
 ) -> &'a [RunRef] {
-    let PartitionConfig { compact, compact_lag_ms, .. } = *partition.config;
+    let PartitionSettings { compact, compact_lag_ms, .. } = partition.config.values;
     if !compact || state.compaction.get(&id).is_some_and(|grace| grace.is_disabled) {
         return &[];
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::config::sizes::Sizes;
-use crate::config::{PartitionConfig, Retention};
+use crate::config::{Retention, StoredSettings};
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::remote::RemoteRange;
 use crate::maintain::dirty::ripe_runs;
@@ -27,7 +27,7 @@ pub(super) struct Stretch {
     pub partition: PartitionId,
     pub runs: Vec<RunRef>,
     pub log_start: Offset,
-    pub config: Arc<PartitionConfig>,
+    pub config: Arc<StoredSettings>,
     /// The lifetime that the copy will have.
     pub lifetime: Lifetime,
     /// Whether to compact by key: the stretch starts the partition, and none of its records is too young.
@@ -103,7 +103,7 @@ pub(super) fn erasable_to(state: &State, id: PartitionId, partition: &Partition)
 /// that often while it expires, so a run that spans much more would be copied over and over.
 fn split_by_age<'a>(
     state: &State,
-    config: &PartitionConfig,
+    config: &StoredSettings,
     mut runs: &'a [RunRef],
 ) -> impl Iterator<Item = &'a [RunRef]> {
     let expires = config.retention.age_max_ms.is_some() && !config.compact;
@@ -254,7 +254,8 @@ mod tests {
     fn a_merge_that_would_be_cut_into_as_many_pieces_is_not_worth_it() {
         let worth = |segment_bytes_max| {
             let runs = Vec::from_iter((0..16).map(|at| RunRef::example(at..at + 1, at, (4 << 20) - 9, 0)));
-            let config = Arc::new(PartitionConfig { segment_bytes_max, ..PartitionConfig::default() });
+            let config =
+                Arc::new(crate::config::PartitionSettings { segment_bytes_max, ..Default::default() }.into());
             let sizes = Sizes { segment_bytes_max: 96 << 20, ..Sizes::default() };
             is_worth_merging(16, &[Stretch { runs, config, ..stretch(&(1, 0)) }], &sizes)
         };

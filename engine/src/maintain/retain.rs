@@ -234,6 +234,7 @@ fn request_trim(reactor: &Reactor, state: &StateCell, partition: PartitionId, lo
     let arrival = Arrival::Control(ControlRequest {
         control: control.into(),
         trim: TrimKind::Local,
+        change: None,
         reply: Some(slot.clone().into()),
     });
     let mut state = state.borrow_mut();
@@ -336,7 +337,7 @@ pub(super) async fn recycle(core: &Rc<Core>, number: FileNumber) -> Result<(), M
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::PartitionConfig;
+    use crate::config::PartitionSettings;
     use crate::ids::WalPosition;
 
     fn runs(spec: &[(u64, u64, i64)]) -> Runs {
@@ -382,7 +383,7 @@ mod tests {
     #[test]
     fn what_is_not_sealed_goes_only_with_all_the_rest() {
         let retention = Retention { bytes_max: None, age_max_ms: Some(500) };
-        let config = PartitionConfig { retention, ..PartitionConfig::default() };
+        let config = PartitionSettings { retention, ..Default::default() }.into();
         let mut partition = Partition::new("p".into(), Arc::new(config), Offset(0));
         partition.runs = runs(&[(10, 100, 1000), (10, 100, 2000)]);
         let entry = |base, max_timestamp_ms| TailEntry {

@@ -271,7 +271,7 @@ pub fn decode_edit(bytes: &[u8]) -> Result<(EditFrame, Edit), Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::PartitionConfig;
+    use crate::config::StoredSettings;
 
     fn sample() -> Edit {
         let meta = SegmentMeta {
@@ -290,13 +290,13 @@ mod tests {
             Change::SegmentRemoved(FileNumber(5)),
             Change::PartitionCreated {
                 partition: PartitionId(6),
-                config: PartitionConfig::default(),
+                config: StoredSettings::default(),
                 log_start: Offset(7),
                 name: "événements".into(),
             },
             Change::PartitionDeleted(PartitionId(8)),
             Change::Trimmed { partition: PartitionId(6), log_start: Offset(9) },
-            Change::Configured { partition: PartitionId(6), config: PartitionConfig::default() },
+            Change::Configured { partition: PartitionId(6), config: StoredSettings::default() },
             Change::NextPartition(PartitionId(10)),
             Change::NextFile(FileNumber(11)),
             Change::JointResolved(12),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::history::History;
 use crate::manifest::prefix::TieredPrefix;
@@ -68,7 +68,7 @@ pub enum Change {
         /// The new partition's id.
         partition: PartitionId,
         /// The new partition's settings.
-        config: PartitionConfig,
+        config: StoredSettings,
         /// First offset kept.
         log_start: Offset,
         /// The new partition's name.
@@ -88,7 +88,7 @@ pub enum Change {
         /// The partition.
         partition: PartitionId,
         /// The new settings.
-        config: PartitionConfig,
+        config: StoredSettings,
     },
     /// Ids below this one have been allocated. Those without a partition belong to deleted ones.
     NextPartition(PartitionId),

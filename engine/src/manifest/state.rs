@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentMeta};
 use crate::manifest::epochs::EpochTable;
@@ -17,7 +17,7 @@ pub struct PartitionMeta {
     /// The partition's name.
     pub name: Arc<str>,
     /// The partition's settings. Consecutive partitions with equal settings share them.
-    pub config: Arc<PartitionConfig>,
+    pub config: Arc<StoredSettings>,
     /// First offset kept.
     pub log_start: Offset,
     /// The offset after the last tombstone that compaction has dropped.
@@ -190,7 +190,7 @@ impl Manifest {
     }
 
     /// The settings for a new partition, shared with the last partition if they are equal, as is usual.
-    fn share(&self, config: &PartitionConfig) -> Arc<PartitionConfig> {
+    fn share(&self, config: &StoredSettings) -> Arc<StoredSettings> {
         let last = self.partitions.last_key_value().map(|(_, meta)| &meta.config);
         last.filter(|last| ***last == *config).cloned().unwrap_or_else(|| Arc::new(*config))
     }
@@ -288,7 +288,7 @@ mod tests {
     }
 
     fn created(id: u32) -> Change {
-        let config = PartitionConfig::default();
+        let config = StoredSettings::default();
         Change::PartitionCreated {
             partition: PartitionId(id),
             config,

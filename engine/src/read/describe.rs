@@ -11,7 +11,7 @@ pub(crate) fn describe(state: &State, id: PartitionId) -> Option<PartitionInfo> 
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
-        config: partition.config.values(),
+        config: partition.config.values,
         log_start: state.first_offset(id, partition),
         local_start: partition.log_start,
         flushed: partition.flushed,

@@ -156,13 +156,13 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::PartitionConfig;
+    use crate::config::StoredSettings;
     use crate::ids::WalPosition;
     use crate::state::partitions::TailEntry;
 
     /// Offsets 10..20 and 20..30 in segments, 25..30 and 30..40 in the WAL, up to 35 flushed.
     fn partition() -> Partition {
-        let mut partition = Partition::new("p".into(), Arc::new(PartitionConfig::default()), Offset(10));
+        let mut partition = Partition::new("p".into(), Arc::new(StoredSettings::default()), Offset(10));
         let run = |base: u64, max_timestamp_ms| RunRef::example(base..base + 10, base, 100, max_timestamp_ms);
         partition.runs = [run(10, 100), run(20, 200)].into_iter().collect();
         let entry = |base: u64, span: u32, max_timestamp_ms| TailEntry {

@@ -1,14 +1,18 @@
 //! Serves the requests that inspect a shard without writing to its log.
 
 use std::rc::Rc;
+use std::sync::Arc;
+
+use rustc_hash::FxHashSet;
 
 use crate::append::committer::Committer;
 use crate::config::PartitionConfig;
+use crate::config::stated::SettingsChange;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::query::{QueryRequest, ReplyGuard};
-use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot, TrimKind};
+use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::metrics::{DiskStats, ShardStats};
@@ -23,8 +27,7 @@ use crate::shard::remote::{
 };
 use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
-use crate::state::{Core, StateCell};
-use crate::wal::control::Control;
+use crate::state::{Core, State, StateCell};
 use crate::wire::NEWEST_VERSION;
 
 pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: QueryRequest) {
@@ -72,6 +75,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
         }
         QueryRequest::UploadBacklog(slot) => list_upload_backlog(core, slot),
         QueryRequest::PendingTrims(slot) => slot.fill(Some(core.state().pending_trims())),
+        QueryRequest::Undecided(slot) => slot.fill(Some(undecided(&core.state()))),
         QueryRequest::DescribeBacklog(text) => core.state_mut().backlog = Some(text),
         QueryRequest::Pin(pins, slot) => pin_files(core, committer, pins, ReplyGuard(slot)),
         QueryRequest::Image(pins, slot) => send_image(core, pins, ReplyGuard(slot)),
@@ -114,13 +118,24 @@ fn set_trigger(state: &StateCell, id: PartitionId, trigger: CompactionTrigger) -
     Some(())
 }
 
+fn undecided(state: &State) -> Vec<Arc<str>> {
+    // An opening does not wait for a statement that changes no value, so that may still be queued.
+    let deciding = FxHashSet::from_iter(state.arrivals.iter().filter_map(|queued| match &queued.arrival {
+        Arrival::Control(request) => request.decided_partition(),
+        _ => None,
+    }));
+    let undecided = state.partitions.undecided().filter(|(id, _)| !deciding.contains(id));
+    undecided.map(|(_, partition)| partition.name.clone()).collect()
+}
+
 /// It is a query because it usually changes nothing, and then must not wait for the disk.
 fn restate(core: &Core, id: PartitionId, stated: PartitionConfig, slot: ControlSlot) {
     let state = &mut *core.state_mut();
     let Some(partition) = state.partitions.get_open(id) else {
         return slot.fill(Err(AppendError::NoSuchPartition(id).into()));
     };
-    let next = partition.config.after(&stated);
+    let change = SettingsChange::Open(stated);
+    let next = partition.config.after(&change);
     let unapplied = stated.keeping_less(&next);
     if !unapplied.is_empty() {
         tracing::warn!(
@@ -137,14 +152,13 @@ fn restate(core: &Core, id: PartitionId, stated: PartitionConfig, slot: ControlS
         return slot.fill(Err(error.into()));
     }
     // A full disk must not refuse an opening that has only its statement to store.
-    let reply = if next.values() == partition.config.values() {
+    let reply = if next.values == partition.config.values {
         slot.fill(Ok(id));
         None
     } else {
         Some(slot.into())
     };
-    let control = Box::new(Control::Configure { partition: id, config: stated });
-    let request = ControlRequest { control, trim: TrimKind::Local, reply };
+    let request = ControlRequest::configure(id, change, reply);
     state.queue(Arrival::Control(request), core.reactor.now());
     core.mailbox.end_linger();
 }

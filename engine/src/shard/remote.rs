@@ -46,7 +46,7 @@ pub(crate) fn show_listing(core: &Rc<Core>, listing: StoreListing) {
     let mut dropped = std::mem::take(&mut state.remote_ranges);
     for StoredPartition { id, name, config, range, size } in listed {
         let earlier = dropped.remove(&id).and_then(|_| state.partitions.remove(id));
-        state.partitions.insert(id, name, config, range.end);
+        state.partitions.insert(id, name, config.into(), range.end);
         earlier.zip(state.partitions.get_mut(id)).into_iter().for_each(|(old, new)| new.succeed(&old));
         state.remote_ranges.insert(id, RemoteRange { range, size, newest_ms: i64::MAX, by: by.clone() });
         state.publish_first_offset(id);

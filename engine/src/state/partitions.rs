@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
@@ -87,7 +87,7 @@ struct TailSum {
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub name: Arc<str>,
-    pub config: Arc<PartitionConfig>,
+    pub config: Arc<StoredSettings>,
     /// First offset kept.
     pub log_start: Offset,
     /// Offset after the last record that readers of flushed records may see.
@@ -123,7 +123,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub(crate) fn new(name: Arc<str>, config: Arc<PartitionConfig>, log_start: Offset) -> Partition {
+    pub(crate) fn new(name: Arc<str>, config: Arc<StoredSettings>, log_start: Offset) -> Partition {
         Partition {
             name,
             config,
@@ -269,7 +269,7 @@ pub(crate) struct Partitions {
     /// The same ids in order, so that the partitions can be visited in steps.
     ids: BTreeSet<PartitionId>,
     /// The distinct configurations. There are few, so partitions share them.
-    configs: FxHashSet<Arc<PartitionConfig>>,
+    configs: FxHashSet<Arc<StoredSettings>>,
     configuring: FxHashMap<PartitionId, Configuring>,
 }
 
@@ -278,7 +278,7 @@ pub(crate) struct Partitions {
 struct Configuring {
     changes: usize,
     /// The settings after the last of them.
-    config: PartitionConfig,
+    config: StoredSettings,
 }
 
 impl Partitions {
@@ -318,6 +318,15 @@ impl Partitions {
         self.configs.iter().any(|config| config.compact)
     }
 
+    /// The partitions that are local only because nobody has stated `tiered`, apart from replicas.
+    pub(crate) fn undecided(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        let may_exist = self.configs.iter().any(|config| config.is_undecided());
+        self.iter().take_while(move |_| may_exist).filter(|(id, partition)| {
+            let config = self.config_in_flight(*id).unwrap_or(&partition.config);
+            config.is_undecided() && partition.replica.is_none() && !partition.deleting
+        })
+    }
+
     /// Whether any partition may have a retention by age, on disk or in tiered storage.
     pub(crate) fn may_expire_by_age(&self) -> bool {
         self.configs.iter().any(|config| config.retention.age_max_ms.is_some() || config.tiered)
@@ -332,7 +341,7 @@ impl Partitions {
         &mut self,
         id: PartitionId,
         name: Arc<str>,
-        config: PartitionConfig,
+        config: StoredSettings,
         log_start: Offset,
     ) {
         let config = self.share(config);
@@ -341,11 +350,11 @@ impl Partitions {
     }
 
     /// The settings that a further change must build on, if an earlier one is in flight.
-    pub(crate) fn config_in_flight(&self, id: PartitionId) -> Option<&PartitionConfig> {
+    pub(crate) fn config_in_flight(&self, id: PartitionId) -> Option<&StoredSettings> {
         self.configuring.get(&id).map(|it| &it.config)
     }
 
-    pub(crate) fn start_configuring(&mut self, id: PartitionId, config: PartitionConfig) {
+    pub(crate) fn start_configuring(&mut self, id: PartitionId, config: StoredSettings) {
         let configuring = self.configuring.entry(id).or_default();
         configuring.changes += 1;
         configuring.config = config;
@@ -359,14 +368,14 @@ impl Partitions {
         }
     }
 
-    pub(crate) fn configure(&mut self, id: PartitionId, config: PartitionConfig) {
+    pub(crate) fn configure(&mut self, id: PartitionId, config: StoredSettings) {
         let config = self.share(config);
         if let Some(partition) = self.by_id.get_mut(&id) {
             partition.config = config;
         }
     }
 
-    fn share(&mut self, config: PartitionConfig) -> Arc<PartitionConfig> {
+    fn share(&mut self, config: StoredSettings) -> Arc<StoredSettings> {
         if let Some(known) = self.configs.get(&config) {
             return known.clone();
         }

@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use thalweg_io::shared::RingWriter;
 use thalweg_io::{Clock, Nanos};
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// Changes a partition's settings.
-    pub(crate) fn configure(&mut self, id: PartitionId, config: PartitionConfig, now_ms: i64) {
+    pub(crate) fn configure(&mut self, id: PartitionId, config: StoredSettings, now_ms: i64) {
         self.partitions.configure(id, config);
         self.appenders.status(id).inspect(|appender| appender.set_needs_keys(config.compact));
         // Apply the age limit to all files: finding those that hold the partition is not worth the cost.

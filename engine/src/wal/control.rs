@@ -14,7 +14,7 @@
 //!
 //! A *joint* change starts a commit group that holds one shard's part of a cross-shard atomic append.
 
-use crate::config::PartitionConfig;
+use crate::config::StoredSettings;
 use crate::config::codec::{SETTINGS_BYTES_MAX, format_version};
 pub use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, ShardId};
@@ -30,7 +30,7 @@ pub enum Control {
         /// The new partition's id.
         partition: PartitionId,
         /// The new partition's settings.
-        config: PartitionConfig,
+        config: StoredSettings,
         /// The new partition's name.
         name: String,
     },
@@ -58,7 +58,7 @@ pub enum Control {
         /// The partition.
         partition: PartitionId,
         /// The new settings, all of them.
-        config: PartitionConfig,
+        config: StoredSettings,
     },
     /// Marks the commit group as one shard's part of a cross-shard atomic append.
     Joint {
@@ -213,8 +213,8 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Retention;
-    use crate::config::stated::with_own_statement;
+    use crate::config::request::{creating, replacing};
+    use crate::config::{PartitionConfig, PartitionSettings, Retention};
     use crate::record::check_batch;
 
     #[track_caller]
@@ -227,21 +227,21 @@ mod tests {
 
     #[test]
     fn every_change_comes_back_as_written() {
-        let config = PartitionConfig {
+        let values = PartitionSettings {
             compact: true,
             retention: Retention { bytes_max: Some(4), age_max_ms: Some(5) },
             compact_lag_ms: 6,
             segment_age_max_ms: Some(7),
             segment_bytes_max: Some(8),
-            ..PartitionConfig::default()
+            ..PartitionSettings::default()
         };
-        check(Control::Create { partition: PartitionId(1), config, name: "größe".into() });
+        check(Control::Create { partition: PartitionId(1), config: values.into(), name: "größe".into() });
         let config =
-            config.with_expire_by_timestamp(true).with_compress(true).with_all_stated().for_opening();
+            StoredSettings::created(replacing(values).with_expire_by_timestamp(true).with_compress(true));
         check(Control::Configure { partition: PartitionId(1), config });
         check(Control::Delete { partition: PartitionId(2) });
         check(Control::Trim { partition: PartitionId(3), log_start: Offset(u64::MAX) });
-        check(Control::Configure { partition: PartitionId(4), config: PartitionConfig::default() });
+        check(Control::Configure { partition: PartitionId(4), config: StoredSettings::default() });
         let prefix = TieredPrefix { start: Offset(1), end: Offset(2), newest_ms: i64::MIN };
         check(Control::TieredTrim { partition: PartitionId(3), prefix });
         check(Control::Joint { transaction: 8, shards: vec![ShardId(0), ShardId(3)] });
@@ -249,33 +249,34 @@ mod tests {
 
     #[test]
     fn settings_that_are_not_given_take_no_bytes() {
-        let mut config = PartitionConfig::default();
-        let len = |config: &PartitionConfig| {
+        let mut config = StoredSettings::default();
+        let len = |config: &StoredSettings| {
             let mut out = Vec::new();
             push_settings(&mut out, config);
             assert_eq!(read_settings(&mut Fields::new(&out)), Ok(*config));
             out.len()
         };
         assert_eq!(len(&config), 9, "as before there were any others");
-        config.segment_bytes_max = Some(0);
+        config.values.segment_bytes_max = Some(0);
         assert_eq!(len(&config), 17);
-        config.compact_lag_ms = 1;
+        config.values.compact_lag_ms = 1;
         assert_eq!(len(&config), 25);
-        config.segment_age_max_ms = Some(7);
-        config.retention = Retention { bytes_max: Some(8), age_max_ms: Some(9) };
+        config.values.segment_age_max_ms = Some(7);
+        config.values.retention = Retention { bytes_max: Some(8), age_max_ms: Some(9) };
         assert_eq!(len(&config), 49);
-        config.tiered = true;
+        config.values.tiered = true;
         assert_eq!(len(&config), 49, "a flag by itself");
-        config.expire_by_timestamp = true;
+        config.values.expire_by_timestamp = true;
         assert_eq!(len(&config), 50);
-        config = with_own_statement(config, false);
+        config.statement = StoredSettings::created(creating(config.values)).statement.of_release_0_2_0();
         assert_eq!(len(&config), 106);
-        config.store_retention = Retention { bytes_max: Some(10), age_max_ms: Some(11) };
+        config.values.store_retention = Retention { bytes_max: Some(10), age_max_ms: Some(11) };
         assert_eq!(len(&config), 122);
-        config.stated = with_own_statement(PartitionConfig::default().with_tiered(true), false).stated;
+        let tiered = StoredSettings::created(PartitionConfig::default().with_tiered(true));
+        config.statement = tiered.statement.of_release_0_2_0();
         assert_eq!(len(&config), 90);
-        assert_eq!(len(&config.with_all_stated().for_opening()), SETTINGS_BYTES_MAX);
-        assert_eq!(len(&PartitionConfig::default().for_opening()), 12);
+        assert_eq!(len(&StoredSettings::created(replacing(config.values))), SETTINGS_BYTES_MAX);
+        assert_eq!(len(&StoredSettings::created(PartitionConfig::default())), 12);
         assert!(read_settings(&mut Fields::new(&[128; 99])).is_err(), "a flag nobody knows yet");
     }
 }

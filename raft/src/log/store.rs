@@ -39,8 +39,8 @@ pub struct StoreConfig {
     /// types, it sees them only in openraft's own entry type with the default codec, until that entry is
     /// purged. A learner that was backed up before it saw its own membership looks like a lone voter.
     pub accepts_restore: bool,
-    /// Turns the [compression](PartitionConfig::compress) of entries and snapshots on or off, for each group
-    /// when it is opened. By default a group stays as it is, and a new one is not compressed.
+    /// Turns the [compression](PartitionConfig::with_compress) of entries and snapshots on or off, for each
+    /// group when it is opened. By default a group stays as it is, and a new one is not compressed.
     pub compress: Option<bool>,
 }
 

@@ -58,7 +58,7 @@ fn name(number: u64) -> String {
 }
 
 fn tiered() -> PartitionConfig {
-    PartitionConfig { tiered: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_tiered(true)
 }
 
 async fn write_format_1(bucket: &Bucket, runs: u64) {
@@ -68,7 +68,7 @@ async fn write_format_1(bucket: &Bucket, runs: u64) {
             number,
             id,
             name,
-            config: tiered(),
+            config: tiered().into(),
             retention,
             start: Offset(0),
             tombstones_end: Offset(0),

@@ -220,7 +220,7 @@ mod tests {
             (Arc::new(Memory::default()), Engine::open_in_memory(Config::small("w")).unwrap());
         let copy = Arc::new(Memory::default());
         let uploads = Tier::start(&writer, store.clone(), copy, TierConfig::default(), false).unwrap();
-        let p = writer.create("p", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+        let p = writer.create("p", PartitionConfig::default().with_tiered(true)).unwrap();
         let upload = || {
             p.append("record").wait().unwrap();
             block_on(uploads.flush()).unwrap();

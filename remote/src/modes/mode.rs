@@ -5,7 +5,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg::internal::PartitionExt;
+use thalweg::config::PartitionSettings;
+use thalweg::internal::{PartitionExt, replacing};
 use thalweg::{ControlError, Partition, PartitionConfig, Retention};
 
 use crate::tier::KeyCompaction;
@@ -67,33 +68,22 @@ impl FromStr for StorageMode {
 /// How a partition is stored.
 ///
 /// [`ObjectLog::partition`](super::ObjectLog::partition) applies what these options state, and keeps what
-/// they omit. A field is stated if it differs from its default, and a `with_` method states any value.
+/// they omit. A `with_` method states an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionOptions {
     /// It cannot change once the partition exists.
     pub mode: StorageMode,
-    /// How much is kept in all. Default: everything.
-    pub retention: Retention,
-    /// See [`PartitionConfig::expire_by_timestamp`]. Default: false.
-    pub expire_by_timestamp: bool,
     /// For a hybrid partition, what stays on disk and how it is cut into segments.
     pub disk: PartitionConfig,
     /// The batching of a hybrid or diskless partition, and the ring of a diskless one. It is not stored.
     pub buffering: BatchingWithRing,
-    /// Whether a hybrid or diskless partition keeps only the last record of each key. Default: no.
-    pub compaction: Option<KeyCompaction>,
-    stated: Stated,
+    // Each of these three is none if it is omitted.
+    retention: Option<Retention>,
+    expire_by_timestamp: Option<bool>,
+    compaction: Option<Option<KeyCompaction>>,
     /// Whether they are a program's statement. Otherwise they replace all of a partition's settings.
     is_opening: bool,
-}
-
-/// The options that are stated even if they have their defaults.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Stated {
-    retention: bool,
-    expire_by_timestamp: bool,
-    compaction: bool,
 }
 
 impl PartitionOptions {
@@ -102,50 +92,60 @@ impl PartitionOptions {
     pub fn new(mode: StorageMode) -> PartitionOptions {
         PartitionOptions {
             mode,
-            retention: Retention::default(),
-            expire_by_timestamp: false,
+            retention: None,
+            expire_by_timestamp: None,
             disk: PartitionConfig::default(),
             buffering: BatchingWithRing::default(),
             compaction: None,
-            stated: Stated::default(),
             is_opening: false,
         }
     }
 
-    /// States both limits of `retention`.
+    /// States how much is kept in all. Default: everything.
     #[must_use]
-    pub fn with_retention(mut self, retention: Retention) -> PartitionOptions {
-        self.stated.retention = true;
-        PartitionOptions { retention, ..self }
+    pub fn with_retention(self, retention: Retention) -> PartitionOptions {
+        PartitionOptions { retention: Some(retention), ..self }
     }
 
-    /// States `expire_by_timestamp`.
+    /// States [`PartitionSettings::expire_by_timestamp`]. Default: false.
     #[must_use]
-    pub fn with_expire_by_timestamp(mut self, expire_by_timestamp: bool) -> PartitionOptions {
-        self.stated.expire_by_timestamp = true;
-        PartitionOptions { expire_by_timestamp, ..self }
+    pub fn with_expire_by_timestamp(self, expire_by_timestamp: bool) -> PartitionOptions {
+        PartitionOptions { expire_by_timestamp: Some(expire_by_timestamp), ..self }
     }
 
-    /// States `compaction`.
+    /// States whether a hybrid or diskless partition keeps only the last record of each key. Default: no.
     #[must_use]
-    pub fn with_compaction(mut self, compaction: Option<KeyCompaction>) -> PartitionOptions {
-        self.stated.compaction = true;
-        PartitionOptions { compaction, ..self }
+    pub fn with_compaction(self, compaction: Option<KeyCompaction>) -> PartitionOptions {
+        PartitionOptions { compaction: Some(compaction), ..self }
+    }
+
+    pub(super) fn retention(&self) -> Retention {
+        self.retention.unwrap_or_default()
+    }
+
+    pub(super) fn expires_by_timestamp(&self) -> bool {
+        self.expire_by_timestamp.unwrap_or_default()
+    }
+
+    pub(super) fn compaction(&self) -> Option<KeyCompaction> {
+        self.compaction.flatten()
     }
 
     /// A program's statement, with the `stored` value of each option that it omits.
-    pub(super) fn or(mut self, stored: &PartitionOptions) -> PartitionOptions {
-        if !self.stated.retention {
-            self.retention.bytes_max = self.retention.bytes_max.or(stored.retention.bytes_max);
-            self.retention.age_max_ms = self.retention.age_max_ms.or(stored.retention.age_max_ms);
+    pub(super) fn or(self, stored: &PartitionOptions) -> PartitionOptions {
+        let by_timestamp = self.on_disk().expire_by_timestamp || stored.expires_by_timestamp();
+        PartitionOptions {
+            retention: self.retention.or(stored.retention),
+            expire_by_timestamp: self.expire_by_timestamp.or(Some(by_timestamp)),
+            compaction: self.compaction.or(stored.compaction),
+            is_opening: true,
+            ..self
         }
-        if !self.stated.expire_by_timestamp {
-            self.expire_by_timestamp |= self.disk.expire_by_timestamp || stored.expire_by_timestamp;
-        }
-        if !self.stated.compaction {
-            self.compaction = self.compaction.or(stored.compaction);
-        }
-        PartitionOptions { is_opening: true, ..self }
+    }
+
+    /// The values of `disk`.
+    pub(super) fn on_disk(&self) -> PartitionSettings {
+        self.disk.into()
     }
 
     pub(super) fn buffer(&self) -> Arc<dyn BufferStrategy> {
@@ -157,16 +157,15 @@ impl PartitionOptions {
     }
 
     pub(super) fn in_engine(&self) -> PartitionConfig {
-        let Retention { bytes_max, age_max_ms } = self.retention;
         let config = match self.mode {
-            StorageMode::Local => {
-                self.disk.with_retention_bytes_max(bytes_max).with_retention_age_max_ms(age_max_ms)
-            }
+            StorageMode::Local => self.disk.with_retention(self.retention()),
             StorageMode::Hybrid => self.disk.with_tiered(true).with_compact(false),
             // The ring trims it.
             StorageMode::Diskless => PartitionConfig::default().with_tiered(true),
         };
-        config.with_expire_by_timestamp(self.expire_by_timestamp || config.expire_by_timestamp)
+        config.with_expire_by_timestamp(
+            self.expires_by_timestamp() || PartitionSettings::from(config).expire_by_timestamp,
+        )
     }
 
     /// Gives the options to the engine's existing partition.
@@ -174,8 +173,8 @@ impl PartitionOptions {
         let config = self.in_engine();
         if self.is_opening {
             partition.restate(config).await?;
-        } else if partition.describe().await.is_none_or(|info| info.config != config) {
-            partition.configure(config.with_all_stated()).await?;
+        } else if partition.describe().await.is_none_or(|info| info.config != config.into()) {
+            partition.configure(replacing(config)).await?;
         }
         Ok(())
     }

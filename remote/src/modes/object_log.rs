@@ -84,6 +84,16 @@ struct Entry {
 }
 
 impl Entry {
+    fn new(id: u64, options: &PartitionOptions) -> Entry {
+        Entry {
+            id,
+            mode: options.mode,
+            retention: options.retention(),
+            expire_by_timestamp: options.expires_by_timestamp(),
+            compaction: options.compaction(),
+        }
+    }
+
     /// The options with which the log opens the partition before the program does.
     fn options(&self) -> PartitionOptions {
         let stated = PartitionOptions::new(self.mode)
@@ -254,8 +264,7 @@ impl ObjectLog {
             let id =
                 before.as_ref().map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().1, |(entry, _)| entry.id);
             let options = options.or(&before.as_ref().map_or(options, |(entry, _)| entry.options()));
-            let PartitionOptions { mode, retention, expire_by_timestamp, compaction, .. } = options;
-            let entry = Entry { id, mode, retention, expire_by_timestamp, compaction };
+            let entry = Entry::new(id, &options);
             if before.as_ref().is_none_or(|(before, _)| *before != entry) {
                 let value = serde_json::to_vec(&entry).expect("an entry serializes to JSON");
                 let mut changes = vec![(format!("{KEYS}{name}"), Some(value.into()))];
@@ -398,7 +407,8 @@ fn check(
             format!("partition {name:?} is {existing}, and its mode cannot change to {mode}")
         } else if mode != StorageMode::Diskless && !has_disk {
             format!("partition {name:?} cannot be {mode}: set the log's data_dir")
-        } else if options.disk.compact || (mode == StorageMode::Local && options.compaction.is_some()) {
+        } else if options.on_disk().compact || (mode == StorageMode::Local && options.compaction().is_some())
+        {
             format!(
                 "partition {name:?} cannot be compacted on disk: use the engine directly for that, or set \
                  `compaction` for a hybrid or diskless one"

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use thalweg::config::PartitionSettings;
 use thalweg::internal::memory::{MIB, Memory, resolved};
 use thalweg::internal::wire::NEWEST_VERSION;
 use thalweg::internal::{LogExt, clock_of, with_clock};
@@ -253,7 +254,7 @@ impl Storage {
             self.inner.modes[index(options.mode)]
                 .registry
                 .partitions()
-                .insert(name.into(), options.retention);
+                .insert(name.into(), options.retention());
         }
     }
 
@@ -300,8 +301,8 @@ impl Storage {
             log.upgrade_format().await.map_err(invalid)?;
         }
         let replica = open_or_create(log, name, options).await?.to_replica().await?;
-        wal.tier().retain(replica.partition().id(), options.retention);
-        wal.tier().set_compaction(replica.partition().id(), options.compaction);
+        wal.tier().retain(replica.partition().id(), options.retention());
+        wal.tier().set_compaction(replica.partition().id(), options.compaction());
         let is_on_disk = options.mode == StorageMode::Hybrid;
         let epoch = match epoch {
             Some(epoch) => epoch,
@@ -328,7 +329,7 @@ impl Storage {
             }
             None => self.started(mode).await.map(|started| (&started.log, started.wal.tier().clone()))?,
         };
-        let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_tiered(true);
         Ok(PartitionCopy::new(log.create_replica(name, config, None).await?, tier).await)
     }
 
@@ -357,8 +358,8 @@ impl Storage {
         options: &PartitionOptions,
     ) -> Result<(), WalError> {
         partition.set_buffer(options.buffer());
-        partition.tier().retain(partition.partition().id(), options.retention);
-        partition.tier().set_compaction(partition.partition().id(), options.compaction);
+        partition.tier().retain(partition.partition().id(), options.retention());
+        partition.tier().set_compaction(partition.partition().id(), options.compaction());
         Ok(options.apply(partition.partition()).await?)
     }
 
@@ -452,7 +453,9 @@ async fn open_or_create(
 ) -> Result<thalweg::Partition, WalError> {
     let Ok(partition) = log.partition(name) else {
         let config = options.in_engine();
-        return Ok(log.start_create(name, config.with_tiered(config.tiered)).await?);
+        return Ok(log
+            .start_create(name, config.with_tiered(PartitionSettings::from(config).tiered))
+            .await?);
     };
     options.apply(&partition).await?;
     Ok(partition)

@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use thalweg::detail::WriteResult;
 use thalweg::internal::PartitionExt;
-use thalweg::internal::stating;
 use thalweg::{
     AppendOptions, AppendResult, Batch, FetchError, FetchOptions, LeaderEpoch, Offset, Partition,
     PartitionConfig, Replica, ReplicaError, Ticket,
@@ -196,7 +195,7 @@ impl WalBackend for Partition {
     fn flush(&self) -> BoxFuture<'_, Result<(), WalError>> {
         Box::pin(async {
             // A change of settings is ordered with the appends, and resolves when it is durable.
-            Ok(self.configure(stating(PartitionConfig::default(), [])).await.map(drop)?)
+            Ok(self.configure(PartitionConfig::default()).await.map(drop)?)
         })
     }
 }

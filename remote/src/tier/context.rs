@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use thalweg::config::PartitionSettings;
 use thalweg::internal::wire::NEWEST_VERSION;
 use thalweg::internal::{AgeExt, LogExt};
-use thalweg::{Log, Offset, Partition, PartitionConfig, PartitionId};
+use thalweg::{Log, Offset, Partition, PartitionId};
 
 use super::commands::{Command, Job, Submitter};
 use super::committer::Manifest;
@@ -78,7 +79,7 @@ impl Context {
     }
 
     /// The settings that a stored partition has now, or had before its deletion. None if its shard has ended.
-    pub(crate) async fn settings(&self, meta: &TieredPartition) -> Option<PartitionConfig> {
+    pub(crate) async fn settings(&self, meta: &TieredPartition) -> Option<PartitionSettings> {
         let Some(partition) = self.partition(&meta.name, meta.id) else { return Some(meta.config) };
         partition.describe().await.map(|info| info.config)
     }

@@ -141,6 +141,20 @@ pub enum TierError {
     /// A program's data directory does not own its store. The message names the ways out.
     #[error("{0}")]
     NotOwner(Arc<str>),
+    /// Nobody has stated `tiered` for some local partitions of a program's log. All tiered ones are uploaded.
+    #[error(
+        "it is undecided whether to upload {}. State tiered=true to upload all of a partition's records, or \
+         tiered=false to keep them local: in the settings that open it, with `configure`, or with \
+         `thalweg log configure NAME --tiered true|false`. In Rust, call `with_tiered`",
+        list_names(.names, *.count)
+    )]
+    #[non_exhaustive]
+    Undecided {
+        /// The first few of their names.
+        names: Vec<Arc<str>>,
+        /// How many they are.
+        count: usize,
+    },
     /// Tiered storage has been stopped.
     #[error("tiered storage has been stopped")]
     Stopped,
@@ -156,6 +170,11 @@ pub enum TierError {
     /// A manifest version would violate an invariant.
     #[error(transparent)]
     Conflict(#[from] Conflict),
+}
+
+fn list_names(names: &[Arc<str>], count: usize) -> String {
+    let listed = Vec::from_iter(names.iter().map(|name| format!("{name:?}"))).join(", ");
+    if count > names.len() { format!("{listed} and {} more", count - names.len()) } else { listed }
 }
 
 impl TierError {

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
+use thalweg::config::PartitionSettings;
 use thalweg::internal::UploadBacklog;
-use thalweg::{Offset, PartitionConfig, PartitionId, Retention};
+use thalweg::{Offset, PartitionId, Retention};
 use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
@@ -277,7 +278,7 @@ impl Shared {
     pub(crate) fn present_retention(
         &self,
         meta: &TieredPartition,
-        config: &PartitionConfig,
+        config: &PartitionSettings,
     ) -> Option<Retention> {
         let given = self.retention(meta.id);
         match &*lock(&self.retention_source) {
@@ -288,14 +289,14 @@ impl Shared {
 
     /// The partition's `store_retention`. If it has never had one, a retention that an earlier process has
     /// saved in the manifest stays.
-    pub(crate) fn stored_retention(&self, meta: &TieredPartition, config: &PartitionConfig) -> Retention {
+    pub(crate) fn stored_retention(&self, meta: &TieredPartition, config: &PartitionSettings) -> Retention {
         let is_unset = [config, &meta.config].iter().all(|it| it.store_retention == Retention::default());
         if is_unset && self.embedded.get().is_none() { meta.retention } else { config.store_retention }
     }
 
     /// Makes the store of an engine compact a partition as its disk does. Once compaction is turned off, a
     /// running erasure does not compact the partition either.
-    pub(crate) fn follow_compaction(&self, partition: PartitionId, config: &PartitionConfig) {
+    pub(crate) fn follow_compaction(&self, partition: PartitionId, config: &PartitionSettings) {
         if self.embedded.get().is_some() {
             let (tombstone_age_ms, lag_ms) = (config.tombstone_age_ms, config.compact_lag_ms);
             let compaction = KeyCompaction { tombstone_age_ms, lag_ms, ..KeyCompaction::default() };
@@ -451,7 +452,7 @@ mod tests {
         let (shared, id) = (Shared::default(), PartitionId(0));
         lock(&shared.forced_compactions).insert(id, KeyCompaction::default());
         for compact in [true, false] {
-            shared.follow_compaction(id, &PartitionConfig { compact, ..PartitionConfig::default() });
+            shared.follow_compaction(id, &PartitionSettings { compact, ..PartitionSettings::default() });
             assert_eq!(shared.compaction(id).is_some(), compact);
         }
     }

@@ -71,8 +71,7 @@ pub fn give_up(log: &Log) -> Result<Vec<Held>, OpenError> {
 }
 
 fn keeping(retention: Retention) -> PartitionConfig {
-    let config = PartitionConfig::default().with_retention_bytes_max(retention.bytes_max);
-    config.with_retention_age_max_ms(retention.age_max_ms)
+    PartitionConfig::default().with_retention(retention)
 }
 
 /// Applies the changes in order. They share their syncs.

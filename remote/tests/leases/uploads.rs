@@ -36,7 +36,7 @@ async fn log() -> (TempDir, Engine, Partition) {
     (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
     (config.shards, config.wal.file_bytes, config.cache.bytes) = (Some(2), 4 << 20, 16 << 20);
     let engine = Engine::open(config).unwrap();
-    let a = engine.start_create("a", PartitionConfig { tiered: true, ..Default::default() }).await.unwrap();
+    let a = engine.start_create("a", PartitionConfig::default().with_tiered(true)).await.unwrap();
     (dir, engine, a)
 }
 

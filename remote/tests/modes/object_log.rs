@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use thalweg::{Offset, ReadFrom};
+use thalweg::{Offset, ReadFrom, Retention};
 use thalweg_remote::internal::modes::{Storage, StorageConfig, Table};
 use thalweg_remote::modes::{
     ObjectLog, ObjectLogConfig, ObjectPartition, PartitionOptions, StorageMode, WalError,
@@ -80,9 +80,8 @@ fn an_omitted_option_stays_and_a_stated_default_resets_it() {
             entry.split_once(r#""retention":"#).unwrap().1.to_owned()
         })
     };
-    let mut options = diskless().with_compaction(Some(Default::default())).with_expire_by_timestamp(true);
-    options.retention.bytes_max = Some(7);
-    let stored = run(options);
+    let options = diskless().with_compaction(Some(Default::default())).with_expire_by_timestamp(true);
+    let stored = run(options.with_retention(Retention { bytes_max: Some(7), age_max_ms: None }));
     let want = concat!(
         r#"{"bytes_max":7,"age_max_ms":null},"expire_by_timestamp":true,"#,
         r#""compaction":{"tombstone_age_ms":86400000,"lag_ms":0,"dirty_percent_min":50,"#,
@@ -341,9 +340,9 @@ async fn a_table_keeps_its_values_through_checkpoints_and_stays_small() {
 #[test]
 fn a_diskless_log_doubts_a_clock_that_is_far_past_its_stored_time() {
     for is_in_doubt in [true, false] {
-        let (bucket, mut options, mut config) = (Memory::default(), diskless(), config());
+        let (bucket, mut config) = (Memory::default(), config());
         let log = open(&bucket);
-        options.retention.age_max_ms = Some(1);
+        let options = diskless().with_retention(Retention { bytes_max: None, age_max_ms: Some(1) });
         let orders = log.partition("orders", options).wait().unwrap();
         orders.append("order 1").wait().unwrap();
         log.close().unwrap();
@@ -363,7 +362,7 @@ fn a_diskless_log_doubts_a_clock_that_is_far_past_its_stored_time() {
         let orders = log.partition("orders", options).wait().unwrap();
         let has_expired = |partition: &ObjectPartition| partition.offsets().wait().unwrap().start > Offset(0);
         // When this partition's record is gone, retention has looked at the other too.
-        options.retention = thalweg::Retention { bytes_max: Some(0), age_max_ms: None };
+        let options = options.with_retention(Retention { bytes_max: Some(0), age_max_ms: None });
         let sized = log.partition("sized", options).wait().unwrap();
         sized.append("v").wait().unwrap();
         eventually("retention", || has_expired(&sized) && (is_in_doubt || has_expired(&orders)));

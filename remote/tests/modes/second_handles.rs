@@ -30,7 +30,7 @@ fn second_cursors_spare_the_first() {
 fn a_second_tier_is_refused_until_the_first_is_dropped() {
     let (dir, store, copy) = (tempfile::tempdir().unwrap(), Memory::default(), Memory::default());
     let engine = Engine::open(Config::small(dir.path())).unwrap();
-    let events = engine.create("events", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    let events = engine.create("events", PartitionConfig::default().with_tiered(true)).unwrap();
     let start =
         || Tier::start(&engine, Arc::new(store.clone()), Arc::new(copy.clone()), TierConfig::default(), true);
     for end in 1..=2 {

@@ -42,7 +42,7 @@ fn a_checkpoint_tells_a_closed_log_from_a_deleted_partition() {
 fn a_subscription_is_told_of_a_dropped_tombstone_that_it_has_not_read() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Engine::open(Config::small(directory.path())).unwrap();
-    let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(0);
     let table = engine.create("table", config).unwrap();
     let log = LocalLog::new(table.clone(), Cursors::in_log(&engine).unwrap());
     table.append_blocking(Record::new("1").with_key("a")).unwrap();
@@ -108,7 +108,7 @@ fn a_tiered_log_keeps_its_cursors_and_flushes_to_the_store() {
     let (dir, store, copy) = (tempfile::tempdir().unwrap(), Memory::default(), Memory::default());
     for step in [before_the_restart, after_the_restart] {
         let engine = Engine::open(Config::small(dir.path())).unwrap();
-        let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_tiered(true);
         let partition = engine.open_or_create("p", config).unwrap();
         let (store, copy) = (Arc::new(store.clone()), Arc::new(copy.clone()));
         let tier = Arc::new(Tier::start(&engine, store, copy, TierConfig::default(), false).unwrap());

@@ -135,7 +135,7 @@ impl Site {
             true => thalweg_remote::open(Config::small(&data), store.to_str().unwrap()).unwrap(),
             false => Engine::open(Config::small(&data)).unwrap(),
         };
-        let config = PartitionConfig { tiered: kind.needs_store(), compact, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_tiered(kind.needs_store()).with_compact(compact);
         let p = engine.create("p", config).unwrap();
         if kind == Kind::SharedTail {
             engine.share_tail(0).unwrap();

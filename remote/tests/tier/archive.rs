@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use thalweg::detail::EraseOptions;
+use thalweg::internal::replacing;
 use thalweg::prefix::{PrefixError, PrefixReader};
 use thalweg::{
     AppendError, Config, ControlError, Engine, FetchError, LogView, NamedReader, Offset, Partition,
@@ -54,7 +55,7 @@ pub(super) fn world_in(root: &Path, store: Arc<dyn ObjectStore>) -> World {
     let mut world = World::closed(root, store);
     world.config = asked();
     world.open();
-    world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    world.log().create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     world
 }
 
@@ -249,9 +250,7 @@ fn a_deleted_partitions_records_are_not_its_successors() {
     let p = world.log().create("p", PartitionConfig::default()).unwrap();
     world.fill("p", 0, 40);
     p.trim(Offset(20)).wait().unwrap();
-    p.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
-        .wait()
-        .unwrap();
+    p.configure(replacing(PartitionConfig::default().with_tiered(true))).wait().unwrap();
     let (view, _) = view_of(&world.folder(), &world.store);
     expect(view.partition("p").unwrap().read(ReadFrom::Earliest), 20..40);
     world.flush();
@@ -318,7 +317,7 @@ fn readers_find_the_recorded_store_and_change_nothing() {
     let dir = new_folder();
     let (data, bucket) = (dir.path().join("data"), dir.path().join("bucket"));
     let engine = thalweg_remote::open(Config::small(&data), bucket.to_str().unwrap()).unwrap();
-    let p = engine.create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    let p = engine.create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     (0..3).for_each(|offset| _ = p.append_blocking(value("p", offset)).unwrap());
     thalweg_remote::upload(&engine).unwrap();
     p.trim_local(Offset(2)).wait().unwrap();
@@ -352,7 +351,7 @@ fn embedded(root: &Path, store: &str) -> Engine {
 
 /// Creates a partition whose first two of three records are only in the store.
 fn offloaded(engine: &Engine, name: &str) -> Partition {
-    let p = engine.create(name, PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    let p = engine.create(name, PartitionConfig::default().with_tiered(true)).unwrap();
     (0..3).for_each(|offset| _ = p.append_blocking(value("p", offset)).unwrap());
     thalweg_remote::upload(engine).unwrap();
     p.trim_local(Offset(2)).wait().unwrap();
@@ -384,10 +383,10 @@ fn a_partition_stays_tiered_while_some_records_are_only_in_the_store() {
     let dir = new_folder();
     let engine = embedded(dir.path(), "store");
     let p = offloaded(&engine, "p");
-    let error = p.configure(PartitionConfig::default().with_all_stated()).wait().unwrap_err();
+    let error = p.configure(replacing(PartitionConfig::default())).wait().unwrap_err();
     assert_eq!(error, ControlError::OnlyInStore { partition: p.id(), local_start: Offset(2) });
     p.trim(Offset(2)).wait().unwrap();
-    p.configure(PartitionConfig::default().with_all_stated()).wait().unwrap();
+    p.configure(replacing(PartitionConfig::default())).wait().unwrap();
 }
 
 #[test]
@@ -395,7 +394,7 @@ fn readers_notice_a_tombstone_that_only_the_store_had() {
     let dir = new_folder();
     let (data, positions) = (dir.path().join("data"), dir.path().join("positions"));
     let engine = embedded(dir.path(), "store");
-    let config = PartitionConfig { tiered: true, compact: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_tiered(true).with_compact(true);
     let p = engine.create("p", config).unwrap();
     p.append_blocking(Record::new("value").with_key("a")).unwrap();
     let _view = thalweg_remote::open_view(&data).unwrap();
@@ -423,10 +422,10 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
     // Where a broker keeps its copy of the manifest.
     let copy = Arc::new(Folder::open_journaled(&world.folder().join("history")).unwrap());
     world.tier = Some(Tier::start(world.log(), store.clone(), copy, asked(), false).unwrap());
-    world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    world.log().create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     offload(&world, 0, 300, 200);
-    let untiered = PartitionConfig { tiered: false, ..world.info("p").config };
-    world.partition("p").configure(untiered.with_all_stated()).wait().unwrap();
+    let untiered = PartitionConfig::default().with_tiered(false);
+    world.partition("p").configure(untiered).wait().unwrap();
     let local = world.log().create("local", PartitionConfig::default()).unwrap();
     world.fill("local", 0, 20);
     local.trim(Offset(10)).wait().unwrap();

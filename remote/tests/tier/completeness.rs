@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use thalweg::config::PartitionSettings;
 use thalweg::detail::EraseOptions;
 use thalweg::internal::LogExt;
 use thalweg::{AppendError, Config, ControlError, Engine, Offset, Partition, PartitionConfig, Record};
@@ -82,7 +83,7 @@ fn hour() -> PartitionConfig {
     plain().with_retention_age_max_ms(Some(3_600_000))
 }
 
-fn settings(partition: &Partition) -> PartitionConfig {
+fn settings(partition: &Partition) -> PartitionSettings {
     partition.info().wait().unwrap().config
 }
 
@@ -158,7 +159,10 @@ fn empty_partitions_and_the_latest_settings_survive_a_recovery() {
     let found = engine.partitions().into_iter().map(|it| it.info().wait().unwrap());
     let found = Vec::from_iter(found.map(|it| (it.name, it.config, it.log_end.0)));
     let want = [("again", plain().with_compact(true), 0), ("begun", plain(), 1000), ("changed", hour(), 0)];
-    assert_eq!(found, want.map(|(name, config, end)| (name.to_owned(), config.with_tiered(true), end)));
+    assert_eq!(
+        found,
+        want.map(|(name, config, end)| (name.to_owned(), config.with_tiered(true).into(), end))
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use thalweg::internal::store_url;
+use thalweg::internal::{replacing, store_url};
 use thalweg::{
     AppendError, Batch, Config, ControlError, DeadlineError, Engine, FetchError, Offset, Partition,
     PartitionConfig, ReadFrom, Record, Retention, TryAppendError,
@@ -49,7 +49,7 @@ pub(super) fn hooked(root: &Path, hook: impl Hook, tier: TierConfig) -> Engine {
 }
 
 pub(super) fn tiered() -> PartitionConfig {
-    PartitionConfig { tiered: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_tiered(true)
 }
 
 pub(super) fn fill(partition: &Partition, offsets: std::ops::Range<u64>) {
@@ -160,7 +160,7 @@ fn short_runs_apply_the_retention_and_delete_objects_after_the_grace_period() {
         let tier = TierConfig { gc_grace_ms: 3_600_000, check_interval_ms: 3_600_000, ..asked() };
         let engine = open_with(config(root), &url(root), tier).unwrap();
         let store_retention = Retention { bytes_max: Some(150_000), age_max_ms: None };
-        let p = engine.open_or_create("p", PartitionConfig { store_retention, ..tiered() }).unwrap();
+        let p = engine.open_or_create("p", tiered().with_store_retention(store_retention)).unwrap();
         let start = p.info().wait().unwrap().log_start;
         fill(&p, offsets);
         engine.close().unwrap();
@@ -194,7 +194,7 @@ fn a_program_adopts_tiering_and_a_later_retention_keeps_it() {
     let engine = opened(dir.path());
     let p = engine.open_or_create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     let retention = Retention { bytes_max: Some(1), age_max_ms: None };
-    p.configure(PartitionConfig { retention, ..Default::default() }).wait().unwrap();
+    p.configure(PartitionConfig::default().with_retention(retention)).wait().unwrap();
     fill(&p, 100..200);
     upload(&engine).unwrap();
     let info = p.info().wait().unwrap();
@@ -205,10 +205,7 @@ fn a_program_adopts_tiering_and_a_later_retention_keeps_it() {
 #[test]
 fn the_store_follows_the_retention_that_a_partition_has_now() {
     let dir = new_folder();
-    let keeping = |bytes_max| PartitionConfig {
-        store_retention: Retention { bytes_max, age_max_ms: None },
-        ..tiered()
-    };
+    let keeping = |bytes_max| tiered().with_store_retention(Retention { bytes_max, age_max_ms: None });
     let engine = opened(dir.path());
     let untiered = keeping(Some(1)).with_tiered(false);
     assert_eq!(engine.open_or_create("p", untiered).unwrap_err(), ControlError::NotTiered);
@@ -224,7 +221,7 @@ fn the_store_follows_the_retention_that_a_partition_has_now() {
     engine.open_or_create("p", tiered()).unwrap();
     maintain(&engine).unwrap();
     assert_eq!(offsets(&p), Vec::from_iter(100..300));
-    p.configure(keeping(None).with_all_stated()).wait().unwrap();
+    p.configure(replacing(keeping(None))).wait().unwrap();
     for at in [300, 400, 500] {
         fill(&p, at..at + 100);
         upload(&engine).unwrap();
@@ -237,7 +234,7 @@ fn the_store_follows_the_retention_that_a_partition_has_now() {
 fn a_compacted_partition_is_compacted_in_the_store() {
     let dir = new_folder();
     let engine = opened(dir.path());
-    let p = engine.create("p", PartitionConfig { compact: true, ..tiered() }).unwrap();
+    let p = engine.create("p", tiered().with_compact(true)).unwrap();
     for first in (0..1200).step_by(100) {
         let records = (first..first + 100).map(|at| Record::new(value("p", at)).with_key("key"));
         p.append_blocking(Vec::from_iter(records)).unwrap();

@@ -72,7 +72,7 @@ fn hooked(root: &Path, hook: impl Hook) -> Engine {
 }
 
 fn tiered() -> PartitionConfig {
-    PartitionConfig { tiered: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_tiered(true)
 }
 
 type Records = BTreeMap<u64, Record>;
@@ -106,8 +106,8 @@ impl Model {
 
     fn create(&mut self, engine: &Engine) {
         let (name, compact) = (self.marker(), self.random.bool());
-        let mut config = PartitionConfig { compact, compact_lag_ms: 3_600_000, ..tiered() };
-        config.retention.bytes_max = self.random.bool().then_some(1 << 30);
+        let config = tiered().with_compact(compact).with_compact_lag_ms(3_600_000);
+        let config = config.with_retention_bytes_max(self.random.bool().then_some(1 << 30));
         engine.create(&name, config).unwrap();
         self.partitions.insert(name, (compact, Records::new()));
     }
@@ -220,7 +220,7 @@ fn appenders_uploads_and_readers_go_on_meanwhile() {
     let eager = TierConfig { upload_age_max_ms: 1, ..patient() };
     let engine = open_with(config(dir.path()), &url(dir.path()), eager).unwrap();
     engine.share_tail(0).unwrap();
-    let p = engine.create("p", PartitionConfig { compact: true, ..tiered() }).unwrap();
+    let p = engine.create("p", tiered().with_compact(true)).unwrap();
     p.append_blocking([Record::new(marker(1)).with_key(marker(2)), Record::tombstone(marker(2))]).unwrap();
     let (q, is_erased) = (engine.create("q", tiered()).unwrap(), AtomicBool::new(false));
     q.append_blocking([Record::new(marker(3)), Record::new("1")]).unwrap();

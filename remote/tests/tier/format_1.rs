@@ -20,7 +20,7 @@ pub(crate) fn encode(
         out.push(1);
         out.extend([partition.number, partition.id.0].map(u32::to_le_bytes).concat());
         out.extend(partition.start.0.to_le_bytes());
-        push_settings(&mut out, &partition.config);
+        push_settings(&mut out, &partition.config.into());
         for bound in [partition.retention.bytes_max, partition.retention.age_max_ms] {
             out.push(bound.is_some().into());
             out.extend(bound.unwrap_or_default().to_le_bytes());

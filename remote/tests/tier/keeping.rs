@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use thalweg::internal::replacing;
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_remote::store::Memory;
 use thalweg_remote::tier::{TierConfig, recover};
@@ -143,8 +144,8 @@ fn a_damaged_object_is_made_anew_from_the_disk() {
 #[test]
 fn no_key_comes_back_with_an_object_that_is_made_anew() {
     let mut world = World::new();
-    let config = PartitionConfig { compact: true, tiered: true, tombstone_age_ms: 0, ..Default::default() };
-    let config = PartitionConfig { expire_by_timestamp: true, ..config };
+    let config = PartitionConfig::default().with_compact(true).with_tiered(true).with_tombstone_age_ms(0);
+    let config = config.with_expire_by_timestamp(true);
     let keys = world.log().create("keys", config).unwrap();
     keys.append(Record::new("v").with_key("gone")).wait().unwrap();
     world.flush();
@@ -173,7 +174,7 @@ fn no_key_comes_back_with_an_object_that_is_made_anew() {
 #[test]
 fn a_repair_from_a_compacted_disk_keeps_a_key_whose_last_value_was_not_uploaded() {
     let mut world = World::new();
-    let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tiered(true);
     let keys = world.log().create("keys", config).unwrap();
     keys.append(vec![Record::new("old").with_key("a"), Record::new("only").with_key("b")]).wait().unwrap();
     world.flush();
@@ -201,7 +202,7 @@ fn a_repair_from_a_compacted_disk_keeps_a_key_whose_last_value_was_not_uploaded(
 #[test]
 fn the_stored_data_of_a_compacted_partition_is_bounded() {
     let mut world = World::new();
-    let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tiered(true);
     let keys = world.log().create("keys", config).unwrap();
     for round in 0..130u32 {
         let records = (0..50).map(|key| Record::new(value("keys", round.into())).with_key(format!("k{key}")));
@@ -244,7 +245,7 @@ fn the_stored_data_of_a_compacted_partition_is_bounded() {
 #[test]
 fn offsets_without_records_are_covered_by_what_follows_them() {
     let world = World::new();
-    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let compacted = PartitionConfig::default().with_compact(true);
     let a = world.log().create("a", compacted).unwrap();
     for _ in 0..300 {
         let records = (0..10).map(|key| Record::new(vec![b'v'; 1000]).with_key(format!("key {key}")));
@@ -254,9 +255,7 @@ fn offsets_without_records_are_covered_by_what_follows_them() {
         let mut reader = a.read(ReadFrom::Earliest).to_end();
         reader.next().unwrap().unwrap().base_offset() > Offset(0)
     });
-    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
-        .wait()
-        .unwrap();
+    a.configure(replacing(PartitionConfig::default().with_tiered(true))).wait().unwrap();
     world.flush();
     let kept = world.tier().remote_range(a.id());
     assert_eq!(kept, Some(Offset(0)..Offset(3000)));

@@ -40,6 +40,7 @@ mod takeover;
 mod times;
 mod trouble;
 mod truth;
+mod undecided;
 mod unreadable;
 mod untimed;
 mod whole;

@@ -92,7 +92,7 @@ impl Device {
 }
 
 fn create(engine: &Engine) -> Partition {
-    engine.create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap()
+    engine.create("p", PartitionConfig::default().with_tiered(true)).unwrap()
 }
 
 /// A record's timestamp is its offset plus 1000.

@@ -190,7 +190,7 @@ fn a_directory_whose_store_was_taken_keeps_its_records_and_remembers_in_an_outag
         trouble.set(Some(Failure::Refused));
         let mut engine = hooked(root, trouble.clone(), asked());
         let retention = Retention { bytes_max: Some(1), age_max_ms: None };
-        let p = engine.open_or_create("p", PartitionConfig { retention, ..tiered() }).unwrap();
+        let p = engine.open_or_create("p", tiered().with_retention(retention)).unwrap();
         fill(&p, 20..30);
         recover_elsewhere(root);
         let before = contents(&root.join("store"));

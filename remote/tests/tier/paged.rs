@@ -249,8 +249,7 @@ fn a_compaction_reaches_the_keys_in_pages() {
     let mut world = World::new();
     world.config = tiny();
     world.reopen();
-    let keys =
-        world.log().create("keys", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    let keys = world.log().create("keys", PartitionConfig::default().with_tiered(true)).unwrap();
     let settings = KeyCompaction::default();
     world.tier().set_compaction(keys.id(), Some(settings));
     for name in ["old", "new"] {

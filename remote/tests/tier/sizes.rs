@@ -16,7 +16,7 @@ fn records_of_very_different_sizes_fit_into_objects() {
     world.config.upload_bytes_min = u64::MAX;
     world.config.upload_age_max_ms = 3_600_000;
     world.open();
-    let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_tiered(true);
     let a = world.log().create("a", config).unwrap();
     let append = |count: u64, bytes: usize| {
         let records = (0..count).map(|_| Record::new(noise(bytes))).collect::<Vec<_>>();
@@ -48,7 +48,7 @@ fn a_batch_larger_than_objects_are_has_one_of_its_own() {
         config.cache.bytes = 6 * largest;
     };
     world.open();
-    let config = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_tiered(true);
     let a = world.log().create("a", config).unwrap();
     let sizes = [1000, LARGE, 1000];
     for (byte, size) in (1..).zip(sizes) {

@@ -80,7 +80,7 @@ fn a_close_waits_for_one_batch_that_takes_longer_than_any_timeout() {
 fn a_flush_passes_offsets_that_compaction_has_emptied() {
     let mut world = World::new();
     world.leave();
-    let partition = world.log().create("p", PartitionConfig { compact: true, ..Default::default() }).unwrap();
+    let partition = world.log().create("p", PartitionConfig::default().with_compact(true)).unwrap();
     let append = |key: u64, bytes| partition.append(Record::new(noise(bytes)).with_key(key.to_string()));
     let tickets = (0..20_000).map(|_| append(0, 1)).chain((0..400).map(|key| append(key, 8 << 10)));
     Vec::from_iter(tickets).into_iter().for_each(|ticket| _ = ticket.wait().unwrap());

@@ -347,7 +347,7 @@ fn a_copy_that_gives_up_is_local_at_every_start_until_it_gets_a_new_store() {
     append(&engine, "p", "b", 5..6);
     append(&engine, "new", "b", 0..1);
     assert!(status(&engine).is_none() && !settings(&engine, "p").tiered && !settings(&engine, "keys").tiered);
-    assert_eq!(settings(&engine, "p").retention, tiered.store_retention);
+    assert_eq!(settings(&engine, "p").retention, at_first[0].store_retention);
     engine.close().unwrap();
     assert_eq!(site.objects(), before);
     site.run("data", "a", 4..5);

@@ -48,7 +48,7 @@ fn world_with(root: &Path, object_bytes_max: u64, version_3: bool) -> World {
         world.adjust = |config| *config = with_format_version(config.clone(), 3);
     }
     world.open();
-    world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    world.log().create("p", PartitionConfig::default().with_tiered(true)).unwrap();
     world
 }
 

@@ -9,10 +9,7 @@ use crate::tier::world::World;
 fn batches_without_a_timestamp_are_kept_and_found_by_time() {
     let world = World::new();
     let partition = world.create("a", 1 << 30);
-    partition
-        .configure(PartitionConfig { expire_by_timestamp: true, ..world.info("a").config })
-        .wait()
-        .unwrap();
+    partition.configure(PartitionConfig::default().with_expire_by_timestamp(true)).wait().unwrap();
     for max_timestamp_ms in [1000, 1000, -1, 1000] {
         let batch = Batch::Opaque { bytes: vec![7; 100].into(), count: 1, max_timestamp_ms };
         partition.append(batch).wait().unwrap();
@@ -52,10 +49,7 @@ fn old_events_count_from_their_arrival_and_expire_only_by_a_move_of_the_start() 
     (0..3).for_each(|_| world.run_maintenance());
     assert_eq!(world.info("a").log_start, Offset(0));
 
-    partition
-        .configure(PartitionConfig { expire_by_timestamp: true, ..world.info("a").config })
-        .wait()
-        .unwrap();
+    partition.configure(PartitionConfig::default().with_expire_by_timestamp(true)).wait().unwrap();
     world.until("the start is inside a run", |world| {
         // Each compaction needs a new record.
         append("later", None);

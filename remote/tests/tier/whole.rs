@@ -1,5 +1,6 @@
 //! Reads and trims of a tiered partition cover the store too, or fail.
 
+use thalweg::internal::replacing;
 use thalweg::{
     AttachError, ControlError, Engine, FetchError, LogView, NamedReader, Offset, Partition, PartitionConfig,
     ReadFrom, SharedReader,
@@ -102,9 +103,7 @@ fn a_partition_that_was_trimmed_before_its_first_upload_is_read_whole() {
     let a = world.log().create("a", PartitionConfig::default()).unwrap();
     world.fill("a", 0, 200);
     a.trim(Offset(100)).wait().unwrap();
-    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
-        .wait()
-        .unwrap();
+    a.configure(replacing(PartitionConfig::default().with_tiered(true))).wait().unwrap();
     assert_eq!(count(&a, ReadFrom::Earliest), Ok(100));
     a.trim(Offset(150)).wait().unwrap();
     world.reopen();

@@ -165,7 +165,7 @@ impl World {
     /// Makes a partition that keeps about so many bytes on disk.
     pub(crate) fn create(&self, name: &str, disk_bytes: u64) -> Partition {
         let retention = Retention { bytes_max: Some(disk_bytes), age_max_ms: None };
-        let config = PartitionConfig { retention, tiered: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_retention(retention).with_tiered(true);
         self.log().create(name, config).unwrap()
     }
 

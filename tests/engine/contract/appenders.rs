@@ -1,6 +1,7 @@
 //! An appender is its partition's only writer, and leaves no gap.
 
 use thalweg::appender::{Appender, BorrowedRecord};
+use thalweg::internal::replacing;
 use thalweg::{AppendError, ControlError, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
@@ -55,7 +56,7 @@ pub(crate) async fn an_appender_stores_every_kind_of_record(mut host: impl Host)
 
 pub(crate) async fn an_invalid_record_takes_no_offset(mut host: impl Host) {
     host.open().await;
-    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let compacted = PartitionConfig::default().with_compact(true);
     let p = host.create_with("p", compacted).await.unwrap();
     for bytes in [0, 4095, usize::MAX] {
         let opened = host.drive(p.start_appender(Some(bytes))).await;
@@ -73,7 +74,7 @@ pub(crate) async fn an_invalid_record_takes_no_offset(mut host: impl Host) {
     appender.claim(keyed, 4).unwrap();
     assert_eq!(appender.append(keyed), Ok(Offset(0)));
     assert!(appender.publish(1).is_err(), "the append has cancelled the claim");
-    host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(PartitionConfig::default()))).await.unwrap();
     assert_eq!(appender.append("1"), Ok(Offset(1)));
     assert_eq!(host.drive(p.flush()).await, Ok(Offset(2)));
     assert_eq!(host.values(&p).await.1, numbers(0..2));

@@ -128,7 +128,7 @@ pub(crate) async fn an_invalid_atomic_append_is_rejected_whole(mut host: impl Ho
     assert_eq!(gone, Err(AppendError::NoSuchPartition(b.id())));
     // With several shards, one of these is not on the first partition's.
     for name in ["c", "d"] {
-        let config = thalweg::PartitionConfig { compact: true, ..Default::default() };
+        let config = thalweg::PartitionConfig::default().with_compact(true);
         let keyed = host.create_with(name, config).await.unwrap();
         let append = log.append_atomic(vec![(a.clone(), batch("a", 1)), (keyed.clone(), "no key".into())]);
         assert_eq!(host.drive(append).await, Err(AppendError::KeyRequired(keyed.id())));

@@ -1,5 +1,6 @@
 //! Partitions coming and going.
 
+use thalweg::internal::replacing;
 use thalweg::{AppendError, ControlError, FetchError, Offset, PartitionConfig, ReadFrom, Retention};
 use thalweg_tests::{Host, HostExt};
 
@@ -91,7 +92,7 @@ pub(crate) async fn nothing_goes_to_a_deleted_partition(mut host: impl Host) {
     let read = host.try_read(&p, ReadFrom::Earliest).await;
     assert_eq!(read, Err(FetchError::NoSuchPartition(p.id())));
     assert!(host.drive(p.trim(Offset(0))).await.is_err());
-    assert!(host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.is_err());
+    assert!(host.drive(p.configure(replacing(PartitionConfig::default()))).await.is_err());
     assert_eq!(host.drive(p.describe()).await, None);
 }
 
@@ -108,33 +109,29 @@ pub(crate) async fn deleting_ends_waiting_readers(mut host: impl Host) {
 
 pub(crate) async fn settings_survive_and_can_be_changed(mut host: impl Host) {
     host.open().await;
-    let config = PartitionConfig {
-        compact: true,
-        retention: Retention { bytes_max: Some(1 << 30), age_max_ms: None },
-        tombstone_age_ms: 77,
-        compact_lag_ms: 88,
-        segment_age_max_ms: Some(99_999),
-        segment_bytes_max: Some(1 << 20),
-        tiered: true,
-        expire_by_timestamp: true,
-        ..PartitionConfig::default()
-    };
+    let config = PartitionConfig::default()
+        .with_compact(true)
+        .with_retention(Retention { bytes_max: Some(1 << 30), age_max_ms: None })
+        .with_tombstone_age_ms(77)
+        .with_compact_lag_ms(88)
+        .with_segment_age_max_ms(Some(99_999))
+        .with_segment_bytes_max(Some(1 << 20))
+        .with_tiered(true)
+        .with_expire_by_timestamp(true);
     let p = host.create_with("p", config).await.unwrap();
-    assert_eq!(host.describe(&p).await.config, config);
+    assert_eq!(host.describe(&p).await.config, config.into());
     host.reopen().await;
     let p = host.partition("p");
-    assert_eq!(host.describe(&p).await.config, config);
-    let changed = PartitionConfig {
-        retention: Retention { bytes_max: None, age_max_ms: Some(u64::MAX) },
-        ..PartitionConfig::default()
-    };
-    host.drive(p.configure(changed.with_all_stated())).await.unwrap();
-    assert_eq!(host.describe(&p).await.config, changed);
+    assert_eq!(host.describe(&p).await.config, config.into());
+    let changed =
+        PartitionConfig::default().with_retention(Retention { bytes_max: None, age_max_ms: Some(u64::MAX) });
+    host.drive(p.configure(replacing(changed))).await.unwrap();
+    assert_eq!(host.describe(&p).await.config, changed.into());
     assert_eq!(host.append(&p, "no key is needed any more").await, 0);
     for clean in [true, false] {
         host.end_and_open(clean).await;
         let p = host.partition("p");
-        assert_eq!(host.describe(&p).await.config, changed);
+        assert_eq!(host.describe(&p).await.config, changed.into());
     }
 }
 

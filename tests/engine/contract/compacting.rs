@@ -96,7 +96,7 @@ fn rows(batches: &[BatchView]) -> Vec<(u64, String, bool)> {
 async fn open<H: Host>(host: &mut H) -> Partition {
     host.config().opaque = Some(OpaqueFormat::new(Lines));
     host.open().await;
-    let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true);
     host.create_with("p", config).await.unwrap()
 }
 

@@ -1,6 +1,7 @@
 //! What a partition says about its segments, and what retention and compaction make of it.
 
 use thalweg::config::CompactionTrigger;
+use thalweg::internal::replacing;
 use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
@@ -25,20 +26,18 @@ async fn until_start<H: Host>(host: &mut H, p: &Partition, wanted: u64) {
 }
 
 pub(crate) async fn a_partition_is_sealed_at_an_age_of_its_own(mut host: impl Host) {
-    let p = with(&mut host, PartitionConfig { segment_age_max_ms: Some(50), ..Default::default() }).await;
+    let p = with(&mut host, PartitionConfig::default().with_segment_age_max_ms(Some(50))).await;
     host.append(&p, "one").await;
     host.until("sealed", |stats| stats.files_sealed > 0).await;
     assert_eq!(host.describe(&p).await.segments, 1);
     // Told later, it goes for what is in the WAL already; also for what recovery finds there.
-    host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(PartitionConfig::default()))).await.unwrap();
     host.append(&p, "two").await;
     host.pause(300).await;
     assert_eq!(host.describe(&p).await.segments, 1);
-    host.drive(
-        p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..Default::default() }.with_all_stated()),
-    )
-    .await
-    .unwrap();
+    host.drive(p.configure(replacing(PartitionConfig::default().with_segment_age_max_ms(Some(0)))))
+        .await
+        .unwrap();
     host.reopen().await;
     let p = host.partition("p");
     host.until("sealed", |stats| stats.segments > 1).await;
@@ -48,12 +47,10 @@ pub(crate) async fn a_partition_is_sealed_at_an_age_of_its_own(mut host: impl Ho
 pub(crate) async fn retention_drops_pieces_of_the_length_that_is_told(mut host: impl Host) {
     let piece = 100 << 10; // a fifth of a WAL file
     let retention = Retention { bytes_max: Some(4 * piece), age_max_ms: None };
-    let config = PartitionConfig { retention, segment_bytes_max: Some(piece), ..Default::default() };
+    let config = PartitionConfig::default().with_retention(retention).with_segment_bytes_max(Some(piece));
     let p = with(&mut host, config).await;
     fill(&mut host, std::slice::from_ref(&p), 0, 200).await;
-    host.drive(p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..config }.with_all_stated()))
-        .await
-        .unwrap();
+    host.drive(p.configure(replacing(config.with_segment_age_max_ms(Some(0))))).await.unwrap();
     // All of it is sealed; what is kept is more than was told by less than two pieces.
     for _ in 0..3000 {
         if host.describe(&p).await.bytes < 6 * piece {
@@ -72,7 +69,7 @@ pub(crate) async fn retention_drops_pieces_of_the_length_that_is_told(mut host: 
 
 pub(crate) async fn all_of_an_idle_partition_goes_when_it_is_old(mut host: impl Host) {
     let retention = Retention { bytes_max: None, age_max_ms: Some(HOUR_MS) };
-    let config = PartitionConfig { retention, expire_by_timestamp: true, ..Default::default() };
+    let config = PartitionConfig::default().with_retention(retention).with_expire_by_timestamp(true);
     let p = with(&mut host, config).await;
     host.append(&p, vec![Record::new("of now"), Record::new("of 1970").at_ms(1)]).await;
     host.pause(200).await;
@@ -97,13 +94,11 @@ async fn write<H: Host>(host: &mut H, p: &Partition, count: u64, at_ms: Option<i
 }
 
 pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
-    let config = PartitionConfig {
-        compact: true,
-        compact_lag_ms: HOUR_MS,
-        expire_by_timestamp: true,
-        segment_age_max_ms: Some(20),
-        ..Default::default()
-    };
+    let config = PartitionConfig::default()
+        .with_compact(true)
+        .with_compact_lag_ms(HOUR_MS)
+        .with_expire_by_timestamp(true)
+        .with_segment_age_max_ms(Some(20));
     let p = with(&mut host, config).await;
     write(&mut host, &p, 100, Some(1)).await;
     host.until("compacted", |stats| stats.segments_merged > 0).await;
@@ -117,7 +112,7 @@ pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
     assert!((5..60).contains(&old), "{old} of 100 old records are left");
     assert_eq!(offsets[old..], (100..500).collect::<Vec<_>>(), "each of the young ones is there");
     // Without the lag only the newest are left of them.
-    host.drive(p.configure(PartitionConfig { compact_lag_ms: 0, ..config }.with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(config.with_compact_lag_ms(0)))).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
     host.reopen().await;
@@ -127,7 +122,7 @@ pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
 }
 
 pub(crate) async fn a_trigger_compacts_a_partition_below_the_default_dirty_ratio(mut host: impl Host) {
-    let config = PartitionConfig { compact: true, segment_age_max_ms: Some(20), ..Default::default() };
+    let config = PartitionConfig::default().with_compact(true).with_segment_age_max_ms(Some(20));
     let p = with(&mut host, config).await;
     let mut trigger = CompactionTrigger::default();
     trigger.dirty_ratio_min = Some(0.5);
@@ -149,7 +144,7 @@ pub(crate) async fn a_trigger_compacts_a_partition_below_the_default_dirty_ratio
 
 pub(crate) async fn retention_acts_on_compacted_partitions_too(mut host: impl Host) {
     let retention = Retention { bytes_max: None, age_max_ms: Some(HOUR_MS) };
-    let config = PartitionConfig { compact: true, segment_age_max_ms: Some(20), ..Default::default() };
+    let config = PartitionConfig::default().with_compact(true).with_segment_age_max_ms(Some(20));
     let p = with(&mut host, config).await;
     for (key, timestamp_ms) in [("first", Some(1)), ("young", None), ("after it", Some(1))] {
         host.append(&p, Record { timestamp_ms, ..Record::new("v").with_key(key) }).await;
@@ -157,11 +152,9 @@ pub(crate) async fn retention_acts_on_compacted_partitions_too(mut host: impl Ho
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
     assert_eq!(host.values(&p).await.1.len(), 3);
-    host.drive(
-        p.configure(PartitionConfig { retention, expire_by_timestamp: true, ..config }.with_all_stated()),
-    )
-    .await
-    .unwrap();
+    host.drive(p.configure(replacing(config.with_retention(retention).with_expire_by_timestamp(true))))
+        .await
+        .unwrap();
     let before = host.stats().await.segments_merged;
     write(&mut host, &p, 50, None).await;
     host.until("compacted", |stats| stats.segments_merged > before).await;

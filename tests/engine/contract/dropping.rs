@@ -31,19 +31,19 @@ pub(crate) async fn requests_whose_tickets_are_dropped_in_line_are_carried_out(m
             _ => drop(log.append_atomic(vec![(p.clone(), n.to_string().into())])),
         }
     }
-    let config = PartitionConfig { segment_bytes_max: Some(1 << 20), ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_segment_bytes_max(Some(1 << 20));
     drop(p.configure(config));
     drop(log.start_create("q", PartitionConfig::default()));
     host.reopen().await;
     let p = host.partition("p");
     assert_eq!(host.values(&p).await.1, (0..600).map(|n| n.to_string()).collect::<Vec<_>>());
-    assert_eq!(host.describe(&p).await.config, config);
+    assert_eq!(host.describe(&p).await.config, config.into());
     assert!(host.log().partition("q").is_ok());
 }
 
 pub(crate) async fn a_dropped_refusal_is_reported_and_leaves_no_gap(mut host: impl Host) {
     host.open().await;
-    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let compacted = PartitionConfig::default().with_compact(true);
     let other = host.create("other").await;
     // The caller's thread refuses the first, and the shard the second.
     for (name, bad) in [("large", too_large()), ("keyless", Record::new("no key"))] {
@@ -111,7 +111,7 @@ pub(crate) async fn a_failed_condition_is_no_loss(mut host: impl Host) {
 
 pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: impl Host) {
     host.open().await;
-    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let compacted = PartitionConfig::default().with_compact(true);
     let other = host.create("other").await;
     for (name, bad) in [("large", too_large()), ("keyless", Record::new("no key"))] {
         let p = host.create_with(name, compacted).await.unwrap();
@@ -225,7 +225,7 @@ fn an_atomic_append_over_shards_is_not_stored_after_a_lost_append() {
     let mut host = Sim::new(config, 1);
     block_on(async {
         host.open().await;
-        let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let compacted = PartitionConfig::default().with_compact(true);
         let (a, b) = (host.create_with("a", compacted).await.unwrap(), host.create("b").await);
         let before = a.append(keyed("before"));
         drop(a.append("no key"));

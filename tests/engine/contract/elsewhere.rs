@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::{LogExt, PartitionExt, RemoteFetch, RemoteFrom, RemoteLog};
+use thalweg::internal::{LogExt, PartitionExt, RemoteFetch, RemoteFrom, RemoteLog, replacing};
 use thalweg::{
     BatchView, ControlError, FetchError, FetchOptions, Offset, Partition, PartitionConfig, PartitionId,
     ReadFrom, Record, Retention,
@@ -63,7 +63,7 @@ impl Shelf {
 async fn tiered<H: Host>(host: &mut H) -> Partition {
     host.open().await;
     let retention = Retention { bytes_max: Some(300_000), age_max_ms: None };
-    host.create_with("p", PartitionConfig { retention, tiered: true, ..PartitionConfig::default() })
+    host.create_with("p", PartitionConfig::default().with_retention(retention).with_tiered(true))
         .await
         .unwrap()
 }
@@ -213,8 +213,11 @@ pub(crate) async fn a_partition_can_begin_where_its_remote_range_ends(mut host: 
 async fn deleted<H: Host>(host: &mut H, retention: Retention) -> Partition {
     host.config().segment.seal_age_max_ms = 100;
     host.open().await;
-    let config =
-        PartitionConfig { retention, tiered: true, compact: true, tombstone_age_ms: 0, ..Default::default() };
+    let config = PartitionConfig::default()
+        .with_retention(retention)
+        .with_tiered(true)
+        .with_compact(true)
+        .with_tombstone_age_ms(0);
     let p = host.create_with("p", config).await.unwrap();
     let of_keys = |record: fn(String) -> Record| {
         let record = |n| if n < 9 { record(format!("key {n}")).at_ms(1) } else { record(format!("key {n}")) };
@@ -280,13 +283,11 @@ async fn compact_again<H: Host>(host: &mut H, p: &Partition) {
 
 /// Lets it be tiered no longer. While it compacts it can't be, so it does that again only then.
 async fn leave<H: Host>(host: &mut H, p: &Partition, tombstone_age_ms: u64) {
-    let config = PartitionConfig { tiered: false, tombstone_age_ms, ..host.describe(p).await.config };
-    assert_eq!(
-        host.drive(p.configure(config.with_all_stated())).await,
-        Err(ControlError::StaysTiered(p.id()))
-    );
+    let config =
+        replacing(host.describe(p).await.config).with_tiered(false).with_tombstone_age_ms(tombstone_age_ms);
+    assert_eq!(host.drive(p.configure(config)).await, Err(ControlError::StaysTiered(p.id())));
     for compact in [false, true] {
-        host.drive(p.configure(PartitionConfig { compact, ..config }.with_all_stated())).await.unwrap();
+        host.drive(p.configure(config.with_compact(compact))).await.unwrap();
     }
 }
 
@@ -339,13 +340,12 @@ pub(crate) async fn a_trim_waits_until_the_remote_range_is_set(mut host: impl Ho
 
 pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(mut host: impl Host) {
     host.open().await;
-    let config = PartitionConfig {
-        compact: true,
-        tiered: true,
-        tombstone_age_ms: 0,
-        segment_bytes_max: Some(1), // compaction makes several runs
-        ..Default::default()
-    };
+    // With such a small segment, compaction makes several runs.
+    let config = PartitionConfig::default()
+        .with_compact(true)
+        .with_tiered(true)
+        .with_tombstone_age_ms(0)
+        .with_segment_bytes_max(Some(1));
     let p = host.create_with("p", config).await.unwrap();
     host.append(&p, Record::new("v").with_key("gone")).await;
     for at in (0..160).step_by(10) {
@@ -374,7 +374,7 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
     let info = host.describe(&p).await;
     assert!(info.segments > 1, "{info:?}");
     let retention = Retention { bytes_max: Some(info.bytes / 2), age_max_ms: None };
-    host.drive(p.configure(PartitionConfig { retention, ..config }.with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(config.with_retention(retention)))).await.unwrap();
     dropped(&mut host, &p, 0).await;
     let rows = host.read(&p, ReadFrom::Earliest).await;
     let last = rows.iter().rfind(of_gone).map(|row| row.record.value.clone());

@@ -140,7 +140,7 @@ pub(crate) async fn a_reader_below_the_log_start_fails_unless_it_skips(mut host:
 
 async fn with_retention<H: Host>(host: &mut H, retention: Retention) -> thalweg::Partition {
     host.open().await;
-    let config = PartitionConfig { retention, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_retention(retention);
     host.create_with("p", config).await.unwrap()
 }
 
@@ -173,8 +173,8 @@ pub(crate) async fn retention_by_bytes_deletes_whole_segments(mut host: impl Hos
 
 pub(crate) async fn retention_by_age_can_go_by_the_records_timestamps(mut host: impl Host) {
     let p = with_retention(&mut host, Retention { bytes_max: None, age_max_ms: Some(3_600_000) }).await;
-    let config = PartitionConfig { expire_by_timestamp: true, ..host.describe(&p).await.config };
-    host.drive(p.configure(config.with_all_stated())).await.unwrap();
+    let config = PartitionConfig::default().with_expire_by_timestamp(true);
+    host.drive(p.configure(config)).await.unwrap();
     for n in 0..60 {
         let batch: Vec<Record> = (0..10).map(|at| Record::new(vec![n; 2000]).at_ms(1000 + at)).collect();
         host.append(&p, batch).await;
@@ -193,7 +193,7 @@ pub(crate) async fn retention_by_age_can_go_by_the_records_timestamps(mut host: 
 }
 
 fn compacted(tombstone_age_ms: u64) -> PartitionConfig {
-    PartitionConfig { compact: true, tombstone_age_ms, ..PartitionConfig::default() }
+    PartitionConfig::default().with_compact(true).with_tombstone_age_ms(tombstone_age_ms)
 }
 
 /// Appends `rounds` times a record for each of `keys` keys; returns the newest offset of each.

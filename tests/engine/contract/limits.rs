@@ -43,7 +43,7 @@ pub(crate) async fn an_empty_batch_is_refused(mut host: impl Host) {
 
 pub(crate) async fn a_compacted_partition_wants_keys(mut host: impl Host) {
     host.open().await;
-    let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true);
     let p = host.create_with("p", config).await.unwrap();
     let refused = Err(AppendError::KeyRequired(p.id()));
     assert_eq!(host.try_append(&p, "no key").await, refused);

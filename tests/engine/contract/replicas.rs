@@ -208,8 +208,7 @@ pub(crate) async fn a_reset_forgets_what_was_not_committed(mut host: impl Host) 
 
 pub(crate) async fn a_tiered_replica_is_not_truncated_before_its_uploads_are_known(mut host: impl Host) {
     host.open().await;
-    let creating =
-        host.log().create_replica("r", PartitionConfig { tiered: true, ..Default::default() }, None);
+    let creating = host.log().create_replica("r", PartitionConfig::default().with_tiered(true), None);
     let replica = host.drive(creating).await.unwrap();
     host.drive(replica.write(FIRST).append("perhaps uploaded").submit()).await.unwrap();
     let refused = host.drive(replica.truncate(FIRST, Offset(0))).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use thalweg::internal::replacing;
 use thalweg::{AppendError, AppendResult, Offset, Partition, PartitionConfig, ReadFrom, Record, Ticket};
 use thalweg_tests::{Host, HostExt};
 
@@ -237,11 +238,9 @@ pub(crate) async fn an_end_without_goodbye_loses_nothing_acknowledged(mut host: 
 /// Seals what the partition has in the WAL. A short age from the start could seal between two appends.
 pub(crate) async fn seal<H: Host>(host: &mut H, p: &Partition) {
     let (config, before) = (host.describe(p).await.config, host.stats().await.files_sealed);
-    host.drive(p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..config }.with_all_stated()))
-        .await
-        .unwrap();
+    host.drive(p.configure(replacing(config).with_segment_age_max_ms(Some(0)))).await.unwrap();
     host.until("sealed", |stats| stats.files_sealed > before).await;
-    host.drive(p.configure(config.with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(config))).await.unwrap();
 }
 
 pub(crate) async fn an_old_file_is_sealed_though_it_is_not_full(mut host: impl Host) {

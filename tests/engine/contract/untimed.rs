@@ -1,5 +1,6 @@
 //! Batches whose timestamp is negative, which stands for none.
 
+use thalweg::internal::replacing;
 use thalweg::{Batch, Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
@@ -9,7 +10,7 @@ fn opaque(max_timestamp_ms: i64) -> Batch {
 
 fn keeping(age_max_ms: u64) -> PartitionConfig {
     let retention = Retention { bytes_max: None, age_max_ms: Some(age_max_ms) };
-    PartitionConfig { retention, expire_by_timestamp: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_retention(retention).with_expire_by_timestamp(true)
 }
 
 pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host: impl Host) {
@@ -23,7 +24,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
         for batch in batches {
             host.drive(partition.append(batch)).await.unwrap();
         }
-        host.drive(partition.configure(keeping(3_600_000).with_all_stated())).await.unwrap();
+        host.drive(partition.configure(replacing(keeping(3_600_000)))).await.unwrap();
     }
     for round in 0..2 {
         // When this partition's record of 1970 is gone, retention has looked at the others too.
@@ -31,7 +32,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
         let old = host.create(&format!("old-{round}")).await;
         host.drive(old.append(opaque(1000))).await.unwrap();
         host.until("sealed", |stats| stats.files_sealed > sealed).await;
-        host.drive(old.configure(keeping(3_600_000).with_all_stated())).await.unwrap();
+        host.drive(old.configure(replacing(keeping(3_600_000)))).await.unwrap();
         until_empty(&mut host, &old).await;
         for name in names {
             let partition = host.partition(name);
@@ -42,7 +43,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
     }
     for name in names {
         let partition = host.partition(name);
-        host.drive(partition.configure(keeping(1).with_all_stated())).await.unwrap();
+        host.drive(partition.configure(replacing(keeping(1)))).await.unwrap();
         until_empty(&mut host, &partition).await;
     }
 }

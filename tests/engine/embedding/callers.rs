@@ -153,7 +153,7 @@ fn a_burst_is_one_commit_group_with_a_result_for_each_part() {
     let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
     let log = shard.log().clone();
     let mut create = |name, compact| {
-        shard.block_on(log.start_create(name, PartitionConfig { compact, ..Default::default() })).unwrap()
+        shard.block_on(log.start_create(name, PartitionConfig::default().with_compact(compact))).unwrap()
     };
     let (plain, keyed) = (create("plain", false), create("keyed", true));
     let mut commits = || shard.block_on(log.stats(0)).map(|it| it.groups - it.markers).unwrap();

@@ -24,9 +24,10 @@ fn saving_a_small_partition_reads_little_and_its_readers_follow_it_out_of_recycl
     (config.wal.file_bytes, config.limits.batch_bytes_max) = (FILE_BYTES, 1 << 20);
     config.group.bytes_max = config.group.bytes_max.min(1 << 20);
     let engine = Engine::open(config).unwrap();
-    let (mut limits, mut brief) = (MaintenanceConfig::default(), PartitionConfig::default());
+    let brief = PartitionConfig::default().with_retention_bytes_max(Some(1));
+    let mut limits = MaintenanceConfig::default();
     // The load leaves no room to sort it, so shared WAL files are promoted.
-    (limits.disk_bytes_per_s, brief.retention.bytes_max) = (16_000_000, Some(1));
+    limits.disk_bytes_per_s = 16_000_000;
     engine.configure_maintenance(limits).unwrap();
     let audit = engine.create("audit", PartitionConfig::default()).unwrap();
     let sensors = Vec::from_iter((0..50).map(|n| engine.create(&format!("sensor-{n}"), brief).unwrap()));

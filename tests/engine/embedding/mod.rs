@@ -62,7 +62,7 @@ fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
 fn an_unnoticed_refusal_of_an_atomic_append_fences_its_partitions_on_every_shard() {
     let directory = Directory::new();
     let engine = Engine::open(Config::small(directory.path()).with_shards(2)).unwrap();
-    let keyed = thalweg::PartitionConfig { compact: true, ..Default::default() };
+    let keyed = thalweg::PartitionConfig::default().with_compact(true);
     let (a, b) = (engine.create("a", keyed).unwrap(), engine.create("b", Default::default()).unwrap());
     assert_ne!(a.shard(), b.shard());
     let ticket = engine.append_atomic_if([(a, Some(Offset(0)), "x".into()), (b.clone(), None, "x".into())]);

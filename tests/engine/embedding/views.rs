@@ -26,7 +26,7 @@ fn a_reader_to_the_end_gets_the_keys_that_compaction_has_moved_past_its_first_en
     const KEYS: usize = 400;
     let directory = Directory::new();
     let engine = open(&directory);
-    let table = engine.create("table", PartitionConfig { compact: true, ..Default::default() }).unwrap();
+    let table = engine.create("table", PartitionConfig::default().with_compact(true)).unwrap();
     let update = |every: usize| {
         let record = |key: usize| Record::new(vec![1; 20_000]).with_key(key.to_string());
         let records = Vec::from_iter((0..KEYS).step_by(every).map(record));

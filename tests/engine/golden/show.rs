@@ -3,7 +3,7 @@
 
 use std::fmt::{Display, Write};
 
-use thalweg::PartitionConfig;
+use thalweg::internal::StoredSettings;
 use thalweg::internal::manifest::{Change, SegmentKind, TieredPrefix, decode_edit};
 use thalweg::internal::record::{
     BATCH_HEADER_BYTES, BatchHeader, BatchKind, Packing, RecordRefs, Spread, check_batch, unpack,
@@ -56,7 +56,7 @@ fn segment_kind(kind: SegmentKind) -> String {
     quoted(format!("{kind:?}").to_lowercase())
 }
 
-fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
+fn settings(config: &StoredSettings) -> Vec<(&'static str, String)> {
     let mut said = vec![
         ("compact", config.compact.to_string()),
         ("bytes_max", or_null(config.retention.bytes_max)),
@@ -73,19 +73,19 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     said.extend(config.tiered.then(|| ("tiered", true.to_string())));
     said.extend(config.expire_by_timestamp.then(|| ("expire_by_timestamp", true.to_string())));
     said.extend(config.compress.then(|| ("compress", true.to_string())));
-    let last = thalweg::internal::last_statement(config);
+    let last = config.statement;
     // Version 3 stores the default of a setting that is not stated.
     let defaults = [u64::MAX, u64::MAX, 86_400_000, 0, u64::MAX, u64::MAX, 0];
     let limits = |name, group: std::ops::Range<usize>| {
         let numbers = Vec::from_iter(group.clone().map(|at| last.get(at).unwrap_or(defaults[at])));
-        (!last.is_current && numbers != defaults[group]).then(|| (name, format!("{numbers:?}")))
+        (!last.is_current() && numbers != defaults[group]).then(|| (name, format!("{numbers:?}")))
     };
     said.extend(limits("stated", 0..4));
     said.extend(config.store_retention.bytes_max.map(|it| ("store_bytes_max", it.to_string())));
     said.extend(config.store_retention.age_max_ms.map(|it| ("store_age_max_ms", it.to_string())));
     said.extend(limits("stated_store", 4..7));
     let statement = Vec::from_iter((0..12).map(|at| or_null(last.get(at)))).join(", ");
-    said.extend(last.is_current.then(|| ("statement", format!("[{statement}]"))));
+    said.extend(last.is_current().then(|| ("statement", format!("[{statement}]"))));
     said
 }
 

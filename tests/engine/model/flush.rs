@@ -55,7 +55,7 @@ impl World {
         host.open().await;
         let mut partitions = Vec::new();
         for name in PARTITIONS {
-            let config = PartitionConfig { compact: name == "c", ..PartitionConfig::default() };
+            let config = PartitionConfig::default().with_compact(name == "c");
             partitions.push(host.create_with(name, config).await.unwrap());
         }
         assert_ne!(partitions[0].shard(), partitions[1].shard());
@@ -338,7 +338,7 @@ fn partitions_resume_together_while_atomic_appends_are_dropped() {
 fn no_thread_is_told_that_its_lost_append_is_stored() {
     let directory = Directory::new();
     let engine = Engine::open(Config::small(directory.path())).unwrap();
-    let p = engine.create("p", PartitionConfig { compact: true, ..PartitionConfig::default() }).unwrap();
+    let p = engine.create("p", PartitionConfig::default().with_compact(true)).unwrap();
     let write = |thread: u64| {
         let mut random = SimRandom::new(thread, "race");
         let mut mark = p.mark();

@@ -74,7 +74,7 @@ pub fn directory() -> Vec<(&'static str, Vec<u8>)> {
     let trailer = Trailer::read(&segment[segment.len() - 128..]).unwrap();
     let Trailer { file, footer_crc, kind, batch_bytes, .. } = trailer;
     let meta = SegmentMeta { file, file_bytes: segment.len() as u64, footer_crc, runs: 1, kind, batch_bytes };
-    let (partition, config) = (PartitionId(0), PartitionConfig::default());
+    let (partition, config) = (PartitionId(0), StoredSettings::default());
     let changes = vec![
         Change::NextFile(FileNumber(2)),
         Change::NextPartition(PartitionId(1)),

@@ -52,7 +52,7 @@ fn the_last_value_of_each_key_is_read_back_in_every_codec() {
     config.segment.seal_age_max_ms = 100;
     config.opaque = Some(OpaqueFormat::new(KafkaRecords));
     let engine = Engine::open(config.clone()).unwrap();
-    let topic = engine.create("t", PartitionConfig { compact: true, ..PartitionConfig::default() }).unwrap();
+    let topic = engine.create("t", PartitionConfig::default().with_compact(true)).unwrap();
 
     let mut newest = BTreeMap::new();
     let mut append = |round: usize| {

@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 
+use thalweg::config::PartitionSettings;
 use thalweg::detail::WriteResult;
+use thalweg::internal::{creating, replacing};
 use thalweg::{
-    BatchView, FetchOptions, LeaderEpoch, Log, Offset, Partition, PartitionConfig, Replica, ReplicaError,
-    ReplicaWrite, Retention, Ticket,
+    BatchView, FetchOptions, LeaderEpoch, Log, Offset, Partition, Replica, ReplicaError, ReplicaWrite,
+    Retention, Ticket,
 };
 
 use crate::metadata::commit_all;
@@ -27,10 +29,10 @@ pub(super) enum Copied {
 
 pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<Copied, RestoreError> {
     // Retention waits for the cluster, which knows the topic's settings and keeps the producers' state.
-    let config = PartitionConfig { retention: Retention::default(), ..source.config };
+    let config = PartitionSettings { retention: Retention::default(), ..source.config };
     let partition = match log.partition(name) {
         Ok(partition) => partition,
-        Err(_) => log.start_create(name, config).await.map_err(ReplicaError::from)?,
+        Err(_) => log.start_create(name, creating(config)).await.map_err(ReplicaError::from)?,
     };
     let stored_end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
     let (start, end) = (source.info.log_start, source.info.log_end);
@@ -40,7 +42,7 @@ pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<C
     } else if end <= stored_end {
         return Ok(Copied::Whole);
     }
-    partition.configure(config.with_all_stated()).await.map_err(ReplicaError::from)?;
+    partition.configure(replacing(config)).await.map_err(ReplicaError::from)?;
     let mut writer = Writer { replica: partition.to_replica().await?, source, end: stored_end };
     if start > stored_end {
         // DeleteRecords may have put the start inside a batch.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use thalweg::config::PartitionSettings;
 use thalweg::detail::ReplicaInfo;
-use thalweg::{FetchOptions, Fetched, Log, Offset, PartitionConfig, Replica};
+use thalweg::{FetchOptions, Fetched, Log, Offset, Replica};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{BackupLabel, Metadata, NodeError, Record};
 
@@ -62,7 +63,7 @@ pub(super) struct Source<'a> {
     backup: &'a NodeBackup,
     replica: Replica,
     pub info: ReplicaInfo,
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
 }
 
 impl Source<'_> {

@@ -147,7 +147,7 @@ impl<'a> Restore<'a> {
             store.create(&store::mark(&self.sources.all[0].label), Bytes::new()).await?;
             take_over(log, &store, &manifest, |_, _| ()).await?;
         }
-        let config = PartitionConfig { compact: true, tiered: self.store.is_some(), ..Default::default() };
+        let config = PartitionConfig::default().with_compact(true).with_tiered(self.store.is_some());
         for name in group_partitions().map(|(_, name)| name).chain([PARTITION.to_owned()]) {
             if log.partition(&name).is_err() {
                 log.start_create(&name, config).await.map_err(JournalError::from)?;

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::ArgGroup;
-use thalweg::PartitionConfig;
+use thalweg::{ControlError, PartitionConfig};
 
 use crate::commands::log::describe::show;
 use crate::commands::log::ownership::{self, Change};
@@ -12,6 +12,7 @@ use crate::commands::log::settings::{Bound, Stating};
 use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
+use crate::terminal::errors::WithHint;
 use crate::values::{boolean, duration};
 
 /// Arguments of `thalweg log configure`.
@@ -86,13 +87,24 @@ pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitC
     let change = if turns_on || sets_store { Change::Write } else { Change::Shrink };
     ownership::check(&engine, &config.data_dir, &args.name, change)?;
     let partition = open::partition(&engine, &args.name)?;
-    let is_compacted = args.compact.unwrap_or(open::describe(&engine, &partition)?.config.compact);
+    let present = open::describe(&engine, &partition)?.config;
+    let is_compacted = args.compact.unwrap_or(present.compact);
     ensure!(
         is_compacted || args.tombstone_age.is_none(),
         "{:?} is not compacted, so --tombstone-age does not apply; add --compact true",
         args.name
     );
-    let configured = partition.configure(args.config()).wait();
+    let mut request = args.config();
+    if args.tiered.is_none() && ownership::is_brokers_topic(&engine, &config.data_dir, &args.name)? {
+        // Its broker has decided that, even if the directory once was a program's with a store.
+        request = request.with_tiered(present.tiered);
+    }
+    let configured = match partition.configure(request).wait() {
+        Err(error @ ControlError::UnclearTiering { .. }) => {
+            return Err(anyhow!(error)).hint("add --tiered true or --tiered false");
+        }
+        configured => configured,
+    };
     configured.with_context(|| format!("{:?} was not changed", args.name))?;
     let info = open::describe(&engine, &partition)?;
     store::close(engine)?;

@@ -1,7 +1,8 @@
 //! A partition and its settings as they are shown.
 
 use serde::Serialize;
-use thalweg::{Offset, PartitionConfig, PartitionId, PartitionInfo};
+use thalweg::config::PartitionSettings;
+use thalweg::{Offset, PartitionId, PartitionInfo};
 
 use crate::terminal::output::size;
 use crate::terminal::times::duration;
@@ -11,7 +12,7 @@ use crate::terminal::times::duration;
 pub(crate) struct JsonPartition<'a> {
     partition: &'a str,
     id: PartitionId,
-    config: &'a PartitionConfig,
+    config: &'a PartitionSettings,
     log_start: Offset,
     local_start: Offset,
     flushed: Offset,
@@ -46,7 +47,7 @@ impl<'a> From<&'a PartitionInfo> for JsonPartition<'a> {
 }
 
 /// What a partition keeps, in a few words.
-pub(crate) fn keeps(config: &PartitionConfig) -> String {
+pub(crate) fn keeps(config: &PartitionSettings) -> String {
     let age = config.retention.age_max_ms.map(duration);
     let bytes = config.retention.bytes_max.map(size);
     let compact = config.compact.then(|| "last of each key".to_owned());
@@ -63,11 +64,11 @@ mod tests {
 
     #[test]
     fn what_is_kept_is_said_in_a_few_words() {
-        let mut config = PartitionConfig::default();
+        let mut config = PartitionSettings::default();
         assert_eq!(keeps(&config), "all");
         config.retention = Retention { bytes_max: Some(10 << 30), age_max_ms: Some(604_800_000) };
         assert_eq!(keeps(&config), "7days, 10.0 GiB");
-        config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        config = PartitionSettings { compact: true, ..PartitionSettings::default() };
         assert_eq!(keeps(&config), "last of each key");
     }
 }

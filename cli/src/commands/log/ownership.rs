@@ -31,6 +31,15 @@ pub(super) fn is_topic(name: &str) -> bool {
     RECORDS.iter().any(|prefix| name.starts_with(prefix))
 }
 
+/// Whether the partition has the records of a topic, in a directory that is a broker's.
+pub(super) fn is_brokers_topic(engine: &Engine, data_dir: &Path, name: &str) -> anyhow::Result<bool> {
+    Ok(is_topic(name) && is_brokers(engine, data_dir)?)
+}
+
+fn is_brokers(engine: &Engine, data_dir: &Path) -> anyhow::Result<bool> {
+    Ok(is_node(data_dir) || has_broker_metadata(engine)?)
+}
+
 /// Refuses a change that would break a broker. Removing a topic's records stays possible, because that is how
 /// an operator frees a full disk.
 pub(super) fn check(engine: &Engine, data_dir: &Path, name: &str, change: Change) -> anyhow::Result<()> {
@@ -44,7 +53,7 @@ pub(super) fn check(engine: &Engine, data_dir: &Path, name: &str, change: Change
     } else {
         return Ok(());
     };
-    if !is_node(data_dir) && !has_broker_metadata(engine)? {
+    if !is_brokers(engine, data_dir)? {
         return Ok(());
     }
     Err(anyhow!("{name:?} was not changed: the name belongs to the broker of {}", data_dir.display()))

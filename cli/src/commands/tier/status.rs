@@ -4,7 +4,8 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg::{Offset, PartitionConfig, Retention};
+use thalweg::config::PartitionSettings;
+use thalweg::{Offset, Retention};
 use thalweg_remote::internal::tier::catalog::{Catalog, PartitionEntry};
 
 use super::store::{FromArgs, runtime};
@@ -41,7 +42,7 @@ struct JsonPartition<'a> {
     unpacked_bytes: u64,
     newest_timestamp_ms: Option<i64>,
     retention: Retention,
-    config: &'a PartitionConfig,
+    config: &'a PartitionSettings,
 }
 
 impl<'a> JsonPartition<'a> {

@@ -20,7 +20,6 @@ use crate::mailbox::fetch::{Found, ReadFrom};
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, TrimKind};
 use crate::mailbox::slot::Slot;
-use crate::wal::control::Control;
 
 pub(super) type Replying = BoxFuture<'static, Reply>;
 
@@ -41,8 +40,8 @@ pub(super) fn execute(log: &Log, call: Call, place: Option<Place>) -> Replying {
         }
         Call::Find(name) => ready(names(Vec::from_iter(log.partition(&name)))).boxed(),
         Call::List => ready(names(log.partitions())).boxed(),
-        Call::Create(name, settings) => {
-            let creating = log.start_create_as(&name, settings.config());
+        Call::Create(name, settings, shard) => {
+            let creating = log.start_create_as(&name, *settings, shard);
             creating.map(|created| Reply::Changed(created.map(|partition| partition.id))).boxed()
         }
         Call::Delete(name, id) => match log.partition(&name).ok().filter(|partition| partition.id == id) {
@@ -58,11 +57,10 @@ pub(super) fn execute(log: &Log, call: Call, place: Option<Place>) -> Replying {
             trim(&unnamed(log, id), offset).map(Reply::Changed).boxed()
         }
         Call::Configure(partition, settings) => {
-            let control = Control::Configure { partition, config: settings.config().without_statement() };
-            log.link(partition).control(control).map(Reply::Changed).boxed()
+            unnamed(log, partition).configure(settings.config()).map(Reply::Changed).boxed()
         }
         Call::Restate(id, settings) => {
-            let query = |slot| QueryRequest::Restate(id, Box::new(settings.config().for_opening()), slot);
+            let query = |slot| QueryRequest::Restate(id, Box::new(settings.config()), slot);
             Ticket::query(&log.link(id).mailbox, query).map(Reply::Changed).boxed()
         }
         Call::Describe(id) => unnamed(log, id).describe().map(|info| Reply::Info(info.map(Box::new))).boxed(),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thalweg_io::View;
 
 use crate::api::guests::backup::BackupState;
-use crate::config::{CompactionTrigger, PartitionConfig, Stated};
+use crate::config::request::stating;
+use crate::config::{CompactionTrigger, PartitionConfig, PartitionSettings, StoredSettings};
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::content::Content;
@@ -26,7 +27,7 @@ use crate::record::{Batch, BatchView, Size, check_batch};
 
 /// A guest joins only an owner of the same version. Raise it with any change to these types, or to the errors
 /// and reports that they contain.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 /// The most bytes of a fetch, apart from its first batch.
 const FETCH_BYTES_MAX: u32 = 64 << 20;
 
@@ -48,11 +49,12 @@ pub(in crate::api) enum Call {
     Confirm(PartitionId),
     Find(String),
     List,
-    Create(String, Box<Settings>),
+    /// The name, the settings and the chosen shard.
+    Create(String, Box<StoredSettings>, Option<usize>),
     Delete(String, PartitionId),
     Trim(PartitionId, Offset, TrimKind),
-    Configure(PartitionId, Box<Settings>),
-    Restate(PartitionId, Box<Settings>),
+    Configure(PartitionId, Box<SentConfig>),
+    Restate(PartitionId, Box<SentConfig>),
     Describe(PartitionId),
     Trigger(PartitionId, CompactionTrigger),
     Stats(ShardId),
@@ -133,17 +135,21 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// A partition's settings, with the statement that their own encoding leaves out.
+/// A [`PartitionConfig`] without its shard, which the guest has checked.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::api) struct Settings(PartitionConfig, Stated);
+pub(in crate::api) struct SentConfig {
+    values: PartitionSettings,
+    stated: Vec<String>,
+}
 
-impl Settings {
-    pub(in crate::api) fn of(config: PartitionConfig) -> Box<Settings> {
-        Box::new(Settings(config, config.stated))
+impl SentConfig {
+    pub(in crate::api) fn of(config: PartitionConfig) -> Box<SentConfig> {
+        let stated = config.stated_names().map(str::to_owned).collect();
+        Box::new(SentConfig { values: config.into(), stated })
     }
 
     pub(super) fn config(&self) -> PartitionConfig {
-        PartitionConfig { stated: self.1, ..self.0 }
+        stating(&self.values, &self.stated)
     }
 }
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use thalweg_io::socket::Directory;
 
-use crate::api::guests::protocol::{Call, Reply, SentFetch, Settings};
+use crate::api::guests::protocol::{Call, Reply, SentConfig, SentFetch};
 use crate::api::ticket::Response;
+use crate::config::stated::SettingsChange;
 use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::atomic::AtomicRequest;
@@ -116,24 +117,21 @@ impl Task {
                 let call = Call::Fetch(SentFetch::of(&request));
                 Task::Call(Box::new(Asked { call, directory: None, responder: Some(Box::new(request)) }))
             }
-            Request::Control(ControlRequest { control, trim, reply: Some(reply) }) => {
-                let call = match *control {
-                    Control::Trim { partition, log_start } => Call::Trim(partition, log_start, trim),
-                    Control::Configure { partition, config } => {
-                        Call::Configure(partition, Settings::of(config))
+            Request::Control(ControlRequest { control, trim, change, reply: Some(reply) }) => {
+                let call = match (*control, change.as_deref()) {
+                    (Control::Trim { partition, log_start }, _) => Call::Trim(partition, log_start, trim),
+                    (Control::Configure { partition, .. }, Some(SettingsChange::Configure(config))) => {
+                        Call::Configure(partition, SentConfig::of(*config))
                     }
-                    _ => unreachable!("a guest's log sends creations and deletions as calls"),
+                    _ => unreachable!("a guest sends creations and deletions as calls, and runs no tier"),
                 };
                 Task::call(call, None, reply.slot, changed)
             }
             Request::Query(QueryRequest::Restate(id, config, slot)) => {
-                Task::call(Call::Restate(id, Settings::of(*config)), None, slot, changed)
+                Task::call(Call::Restate(id, SentConfig::of(*config)), None, slot, changed)
             }
             Request::Query(QueryRequest::Describe(id, slot)) => {
-                let take = reply!(Reply::Info(info) => info.map(|mut info| {
-                    info.config = info.config.values();
-                    *info
-                }));
+                let take = reply!(Reply::Info(info) => info.map(|it| *it));
                 Task::call(Call::Describe(id), None, slot, take)
             }
             Request::Query(QueryRequest::Stats(slot)) => {

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use proptest::prelude::*;
 
 use super::channel::{decode, encode};
-use super::protocol::{Blob, Call, Reply, SentFetch, SentPart, Settings};
+use super::protocol::{Blob, Call, Reply, SentConfig, SentFetch, SentPart};
 use crate::mailbox::content::Content;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::request::{Part, TrimKind};
@@ -49,9 +49,9 @@ fn calls() -> Vec<u8> {
             Content::Batch(Record::new("value").with_key("key").with_header("a", "b").at_ms(1).into());
         SentPart::of(&Part { partition: PartitionId(id), batch, expected: None, bytes_max: 0 })
     };
-    let settings = || Settings::of(PartitionConfig::default().with_compress(true).for_opening());
+    let settings = || SentConfig::of(PartitionConfig::default().with_compress(true));
     let calls = [
-        Call::Create("other".into(), settings()),
+        Call::Create("other".into(), Box::default(), None),
         Call::Append(Ack::Accepted, part(0)),
         Call::AppendAtomic(vec![part(0), part(1)]),
         Call::Restart,

@@ -19,7 +19,7 @@ fn new_disk(seed: u64) -> SimDisk {
 }
 
 fn compacted() -> PartitionConfig {
-    PartitionConfig { compact: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_compact(true)
 }
 
 /// Opens the log an hour after its last run.
@@ -110,7 +110,7 @@ fn a_close_applies_the_retention() {
     let disk = new_disk(3);
     let retention = Retention { bytes_max: Some(50_000), age_max_ms: None };
     for hour in 0..10 {
-        let (shard, p) = start(&disk, PartitionConfig { retention, ..PartitionConfig::default() });
+        let (shard, p) = start(&disk, PartitionConfig::default().with_retention(retention));
         import(&p, hour);
         shard.close().unwrap();
     }

@@ -57,7 +57,7 @@ fn an_idle_appender_is_configured_dropped_and_deleted_like_any_other() {
     appenders.pop().unwrap().append("last").unwrap();
     assert_eq!(block_on(&mut shard, dropped.start_appender(None)).unwrap().end(), Offset(2));
 
-    let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true);
     block_on(&mut shard, compacted.configure(config)).unwrap();
     assert_eq!(appenders[0].append("no key"), Err(AppendError::KeyRequired(compacted.id())));
 }

@@ -214,7 +214,7 @@ fn a_restore_or_rollback_stops_only_the_partitions_that_have_lost_what_was_read(
 #[test]
 fn a_reader_is_told_of_a_dropped_tombstone() {
     let (site, engine) = Site::new();
-    let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+    let config = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(0);
     let table = engine.create("a/1", config).unwrap();
     table.append_blocking(Record::new("1").with_key("a")).unwrap();
     assert_eq!(site.consume(), ["a/1 0"]);

@@ -112,7 +112,7 @@ fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
     }
     let disk = SimDisk::with_options(1, SimOptions::kind());
     let (mut shard, log) = open(&disk);
-    let tiered = PartitionConfig { tiered: true, ..PartitionConfig::default() };
+    let tiered = PartitionConfig::default().with_tiered(true);
     let p = block_on(&mut shard, log.start_create("p", tiered)).unwrap();
     block_on(&mut shard, p.append("a record")).unwrap();
     block_on(&mut shard, p.set_remote_range(Offset(0)..Offset(1), Arc::new(Emptied))).unwrap();

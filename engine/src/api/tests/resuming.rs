@@ -206,7 +206,7 @@ fn a_position_outlasts_restarts_and_the_loss_of_later_records() {
 fn a_reader_is_told_of_a_dropped_tombstone_but_not_of_replaced_values() {
     for is_deleted in [false, true] {
         let site = Site(tempfile::tempdir().unwrap());
-        let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(0);
         let engine = Engine::open(Config::small(site.path("data"))).unwrap();
         let events = engine.create("events", config).unwrap();
         events.append_blocking(Record::new("1").with_key("a")).unwrap();

@@ -14,7 +14,7 @@ fn retention_of_many_partitions_queues_some_trims_at_a_time() {
     let mut shard = OwnedShard::open_on(disk.backend(), config(), None).unwrap();
     let retention = Retention { bytes_max: None, age_max_ms: Some(60_000) };
     for n in 0..PARTITIONS {
-        let settings = PartitionConfig { retention, ..PartitionConfig::default() };
+        let settings = PartitionConfig::default().with_retention(retention);
         let creating = shard.log().start_create(&format!("p{n}"), settings);
         let p = shard.block_on(creating).unwrap();
         shard.block_on(p.append("x")).unwrap();
@@ -42,7 +42,7 @@ fn a_segment_that_retention_is_about_to_empty_is_not_rewritten() {
     let disk = SimDisk::with_options(5, SimOptions::kind());
     let mut shard = OwnedShard::open_on(disk.backend(), config(), None).unwrap();
     let retention = Retention { bytes_max: None, age_max_ms: Some(60_000) };
-    let settings = PartitionConfig { retention, ..PartitionConfig::default() };
+    let settings = PartitionConfig::default().with_retention(retention);
     let creating = Vec::from_iter((0..1000).map(|n| shard.log().start_create(&format!("p{n}"), settings)));
     let partitions = Vec::from_iter(creating.into_iter().map(|it| shard.block_on(it).unwrap()));
     while shard.block_on(shard.log().stats(0)).unwrap().files_sealed == 0 {

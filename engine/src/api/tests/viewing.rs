@@ -70,7 +70,7 @@ impl Writer {
         let mut log = Threadless::open(disk);
         // Partitions are placed round-robin: `table` shares a shard with `raft`, and `left` with `bulk`.
         for name in ["table", "left", "right", "raft", "bulk"] {
-            let config = PartitionConfig { compact: name == "table", ..PartitionConfig::default() };
+            let config = PartitionConfig::default().with_compact(name == "table");
             let creating = log.log.start_create(name, config);
             log.block_on(disk, creating).unwrap();
         }

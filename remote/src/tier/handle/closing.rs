@@ -43,7 +43,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Fails only if the store lacks records or other changes.
+    /// Fails only if the store lacks records or other changes, or a partition is undecided.
     pub(super) async fn finish(&self, tier: &Tier) -> Result<(), String> {
         let mut timed_out = std::pin::pin!(self.timed_out(tier));
         let durable = Durable::now(self.log.clone(), tier.shared.clone(), tier.catalog.clone()).await;
@@ -59,10 +59,12 @@ impl Run {
         };
         let stored = durable.check_stored(reason.is_none()).await;
         if let Some(reason) = reason {
-            return stored.map_err(|missing| format!("{missing}; {reason}"));
+            stored.map_err(|missing| format!("{missing}; {reason}"))?;
+        } else {
+            self.maintain(tier, timed_out).await;
+            stored?;
         }
-        self.maintain(tier, timed_out).await;
-        stored
+        durable.check_decided().map_err(|error| error.to_string())
     }
 
     /// Resolves when the close has used up its timeout, which another thread may set or shorten meanwhile.

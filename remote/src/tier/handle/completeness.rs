@@ -16,6 +16,9 @@ use crate::tier::status::Shared;
 use crate::tier::upload::backlog::{has_batch, measure};
 use crate::tier::upload::metadata::{changed_entry, deleted_entries, describe_all};
 
+/// The most names of undecided partitions that an error lists.
+const NAMES_MAX: usize = 10;
+
 /// What was durable in a program's log at one time.
 pub(super) struct Durable {
     log: Log,
@@ -28,6 +31,7 @@ pub(super) struct Durable {
     /// Where each partition ends in the store once it is uploaded.
     ends: BTreeMap<PartitionId, Offset>,
     trims: BTreeMap<PartitionId, Offset>,
+    undecided: Vec<Arc<str>>,
     /// The numbers of the manifest's entries whose partitions were deleted.
     deleted: Vec<u32>,
     cursors: Result<Arc<LocalCursors>, TierError>,
@@ -37,6 +41,8 @@ impl Durable {
     /// Call it before the uploads begin. It sends no request.
     pub(super) async fn now(log: Log, shared: Arc<Shared>, catalog: SharedCatalog) -> Durable {
         let version = log.partitions_version();
+        // These come before the backlog, so that a partition that becomes tiered meanwhile is in one of them.
+        let undecided = log.undecided().await;
         // The backlog comes first: if an upload ends it meanwhile, the partition's `store_end` shows that.
         let backlog = measure(&log, &shared).await;
         let partitions = describe_all(&log.partitions()).await;
@@ -45,7 +51,7 @@ impl Durable {
         let trims = log.pending_trims().await;
         let deleted = deleted_entries(&log, &catalog.read());
         let cursors = LocalCursors::of(&log).await;
-        Durable { log, shared, catalog, version, partitions, ends, trims, deleted, cursors }
+        Durable { log, shared, catalog, version, partitions, ends, trims, undecided, deleted, cursors }
     }
 
     /// Fails with what the store lacks. It sends no request. `has_flushed` says that a flush has succeeded
@@ -68,6 +74,17 @@ impl Durable {
         }
         // A shard that has ended reports neither a backlog nor its partitions.
         self.log.ended().map_or(Ok(()), |error| Err(format!("it may lack records, because {error}")))
+    }
+
+    /// Fails if nobody has said whether a partition belongs in the store. Uploading it could publish what was
+    /// meant to stay local, and leaving it out could lose what was meant to be safe.
+    pub(super) fn check_decided(&self) -> Result<(), TierError> {
+        // A directory that does not own its store could upload nothing after a decision either.
+        if self.undecided.is_empty() || self.log.tiered_refusal().is_some() {
+            return Ok(());
+        }
+        let names = self.undecided.iter().take(NAMES_MAX).cloned().collect();
+        Err(TierError::Undecided { names, count: self.undecided.len() })
     }
 
     async fn check_records(&self) -> Result<(), String> {

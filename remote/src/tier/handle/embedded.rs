@@ -92,7 +92,8 @@ fn explain(log: &Log, error: TierError) -> TierError {
 ///
 /// # Errors
 /// [`TierError`]; the records stay on disk. [`TierError::NotOwner`] if the directory does not own its store.
-/// [`TierError::Stopped`] if the log has no store, or is closed.
+/// [`TierError::Stopped`] if the log has no store, or is closed. [`TierError::Undecided`], after the other
+/// partitions are uploaded, if nobody has stated `tiered` for a local one.
 pub fn upload(log: &Log) -> Result<(), TierError> {
     let uploading = with_tier(log, |tier| {
         let uploader = tier.commands.0.clone();
@@ -106,7 +107,9 @@ pub fn upload(log: &Log) -> Result<(), TierError> {
                 flushed = uploader.submit(Job::Flush) => flushed,
                 error = stalled(&*store, &shared) => Err(error.into()),
             };
-            let Err(missing) = durable.check_stored(flushed.is_ok()).await else { return Ok(()) };
+            let Err(missing) = durable.check_stored(flushed.is_ok()).await else {
+                return durable.check_decided();
+            };
             Err(flushed.err().unwrap_or_else(|| not_uploaded(&*store, &missing)))
         })
     });

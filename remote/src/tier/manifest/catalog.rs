@@ -223,7 +223,7 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::PartitionConfig;
+    use thalweg::config::PartitionSettings;
 
     use super::*;
     use crate::tier::manifest::edit::TieredRun;
@@ -298,7 +298,10 @@ mod tests {
         let mut catalog = Catalog::default();
         let compacted = |compact| {
             let meta = partition(0);
-            Change::Partition(TieredPartition { config: PartitionConfig { compact, ..meta.config }, ..meta })
+            Change::Partition(TieredPartition {
+                config: PartitionSettings { compact, ..meta.config },
+                ..meta
+            })
         };
         take(&mut catalog, vec![compacted(true)]).unwrap();
         take(&mut catalog, vec![added(1, vec![run(0, 5, 10)])]).unwrap();

@@ -18,11 +18,12 @@
 
 use std::collections::BTreeMap;
 
+use thalweg::config::PartitionSettings;
 use thalweg::detail::FileNumber;
 use thalweg::internal::segment::Run;
 use thalweg::internal::wal::control::{push_settings, read_name, read_settings};
 use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed, push_uvarint};
-use thalweg::{Offset, PartitionConfig, PartitionId, Retention};
+use thalweg::{Offset, PartitionId, Retention};
 
 use crate::leases::progress::Progress;
 
@@ -40,7 +41,7 @@ pub struct TieredPartition {
     /// Its name.
     pub name: String,
     /// Its settings in the engine: how much stays on disk.
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     /// Its total retention, on disk and in the store.
     pub retention: Retention,
     /// Its first offset in the store.
@@ -179,7 +180,7 @@ pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
     out.extend_from_slice(&(partition.number | flags).to_le_bytes());
     out.extend_from_slice(&partition.id.0.to_le_bytes());
     out.extend_from_slice(&partition.start.0.to_le_bytes());
-    push_settings(out, &partition.config);
+    push_settings(out, &partition.config.into());
     push_retention(out, &partition.retention);
     push_prefixed(out, partition.name.as_bytes());
     if flags & HAS_TOMBSTONES_END != 0 {
@@ -198,7 +199,7 @@ pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
 pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition, Malformed> {
     let (number, id) = (fields.u32("partition number")?, PartitionId(fields.u32("partition id")?));
     let start = Offset(fields.u64("partition start")?);
-    let (config, retention) = (read_settings(fields)?, read_retention(fields)?);
+    let (config, retention) = (read_settings(fields)?.values, read_retention(fields)?);
     let name = read_name(fields)?;
     let tombstones_end =
         Offset(if number & HAS_TOMBSTONES_END == 0 { 0 } else { fields.u64("tombstones end")? });
@@ -351,7 +352,7 @@ pub(crate) mod tests {
             number,
             id: PartitionId(number + 100),
             name: format!("p{number}"),
-            config: PartitionConfig { tiered: true, ..PartitionConfig::default() },
+            config: PartitionSettings { tiered: true, ..PartitionSettings::default() },
             retention: Retention { bytes_max: None, age_max_ms: Some(5) },
             start: Offset(0),
             tombstones_end: Offset(0),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use thalweg::config::PartitionSettings;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::segment::Run;
-use thalweg::{Offset, PartitionConfig, PartitionId};
+use thalweg::{Offset, PartitionId};
 
 use super::object::Uploaded;
 use crate::tier::context::Context;
@@ -40,7 +41,7 @@ impl RemoteEnd {
 pub(super) struct Entries<'a> {
     planned: &'a Planned,
     /// The settings of the partitions that [need an entry](needs_entry).
-    configs: BTreeMap<PartitionId, PartitionConfig>,
+    configs: BTreeMap<PartitionId, PartitionSettings>,
     /// The end of each partition's previous run in this round, even if that was left out.
     read_to: BTreeMap<PartitionId, Offset>,
 }

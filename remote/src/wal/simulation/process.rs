@@ -102,9 +102,7 @@ impl Node {
         let wal = self.wal.get_or_try_init(|| self.start()).await?;
         let partition = match self.log.partition(name) {
             Ok(partition) => partition,
-            Err(_) => {
-                self.log.start_create(name, PartitionConfig { tiered: true, ..Default::default() }).await?
-            }
+            Err(_) => self.log.start_create(name, PartitionConfig::default().with_tiered(true)).await?,
         };
         let mut strategy = BatchingWithRing { ring_bytes: 2000, ..BatchingWithRing::default() };
         strategy.batching.timeout = ms(5..60);

@@ -141,8 +141,7 @@ fn main() {
     let [log, ledger, first_id, timeout_ms] = &arguments[..] else { panic!("{arguments:?}") };
     let mut config = Config::small(log).with_shards(2).shared();
     (config.commit.io_timeout_ms, config.threads.pin) = (timeout_ms.parse().unwrap(), false);
-    let mut settings = PartitionConfig::default().with_compact(true);
-    settings.compact_lag_ms = u64::MAX / 4;
+    let settings = PartitionConfig::default().with_compact(true).with_compact_lag_ms(u64::MAX / 4);
     // With a short timeout, an owner that is stopped fails these calls.
     let engine = std::iter::repeat_with(|| Engine::open(config.clone())).take(20).flatten().next().unwrap();
     let partitions = [0, 1].map(|at| {

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{PartitionConfig, Record};
+use thalweg::Record;
+use thalweg::config::PartitionSettings;
 use thalweg_tests::Truth;
 
 /// A point in a run: how much the disk had been asked to change by then.
@@ -51,7 +52,7 @@ impl Asked {
 /// What is known of one partition.
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
-    pub(crate) config: PartitionConfig,
+    pub(crate) config: PartitionSettings,
     pub(crate) created: Asked,
     pub(crate) deleted: Option<Asked>,
     /// The log start offsets asked for.
@@ -60,7 +61,7 @@ pub(crate) struct Known {
 
 impl Known {
     /// A partition that was asked for.
-    pub(crate) fn new(config: PartitionConfig, asked: Moment) -> Known {
+    pub(crate) fn new(config: PartitionSettings, asked: Moment) -> Known {
         Known { config, created: Asked { asked, acked: None }, deleted: None, trims: Vec::new() }
     }
 }

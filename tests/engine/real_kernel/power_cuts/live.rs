@@ -100,7 +100,7 @@ impl Drop for Killed {
 fn nothing() -> History {
     let mut history = History::default();
     for name in NAMES {
-        history.partitions.insert(name.to_owned(), Known::new(PartitionConfig::default(), 0));
+        history.partitions.insert(name.to_owned(), Known::new(Default::default(), 0));
     }
     history
 }

@@ -54,16 +54,12 @@ pub(crate) fn large(life: &mut Life<'_>, batches: u64) -> Result<(), Stopped> {
 
 /// Partitions that retention and compaction take from. The larger appends of one are compressed.
 pub(crate) fn keeping(life: &mut Life<'_>, rounds: u64) -> Result<(), Stopped> {
-    let with = |bytes_max, age_max_ms| PartitionConfig {
-        retention: Retention { bytes_max, age_max_ms },
-        ..PartitionConfig::default()
+    let with = |bytes_max, age_max_ms| {
+        PartitionConfig::default().with_retention(Retention { bytes_max, age_max_ms })
     };
     life.create_with("kept", with(Some(20 << 10), None));
     life.create_with("aged", with(None, Some(10)));
-    life.create_with(
-        "keyed",
-        PartitionConfig { compact: true, compress: true, ..PartitionConfig::default() },
-    );
+    life.create_with("keyed", PartitionConfig::default().with_compact(true).with_compress(true));
     life.pump()?;
     for round in 0..rounds {
         life.append("kept", 4, 1500);

@@ -118,7 +118,7 @@ impl<'a> Life<'a> {
         if self.history.partitions.contains_key(name) {
             return;
         }
-        self.history.partitions.insert(name.to_owned(), Known::new(config, (self.moment)()));
+        self.history.partitions.insert(name.to_owned(), Known::new(config.into(), (self.moment)()));
         let creating = self.log.log().start_create(name, config);
         self.waiting.push(Waiting::Create(name.to_owned(), creating));
     }

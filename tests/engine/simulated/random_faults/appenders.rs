@@ -11,7 +11,8 @@ use std::rc::Rc;
 
 use thalweg::appender::Appender;
 use thalweg::appender::{BorrowedRecord, Durability};
-use thalweg::{AppendError, Offset, PartitionConfig, Record};
+use thalweg::config::PartitionSettings;
+use thalweg::{AppendError, Offset, Record};
 
 use crate::simulated::random_faults::oracle::{Answer, is_unknown};
 use crate::simulated::random_faults::promises::{self, answered};
@@ -140,7 +141,7 @@ impl World<'_> {
         if self.swarm.has(Kind::Compaction) && self.random.chance(0.15) {
             // The new setting may overtake the record, so that the shard refuses just one of several batches.
             let config = self.oracle.there[&writer.name].config;
-            self.configure(writer.name.clone(), PartitionConfig { compact: !config.compact, ..config });
+            self.configure(writer.name.clone(), PartitionSettings { compact: !config.compact, ..config });
             self.host.shard().turn();
             (len, keyless) = (LARGE_BYTES, Some(self.random.below(RECORDS_MAX / 2)));
         }

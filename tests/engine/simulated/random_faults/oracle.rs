@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::{AppendError, ControlError, PartitionConfig, Record};
+use thalweg::config::PartitionSettings;
+use thalweg::{AppendError, ControlError, Record};
 use thalweg_tests::{Sent, Truth};
 
 use crate::simulated::random_faults::copy::Contents;
@@ -106,7 +107,7 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn creating(&mut self, name: &str, config: PartitionConfig) {
+    pub(crate) fn creating(&mut self, name: &str, config: PartitionSettings) {
         let truth = Truth { tombstones_age: self.clock_jumps, ..Truth::new(config) };
         self.limbo.insert(name.to_owned(), truth);
     }
@@ -146,7 +147,7 @@ impl Oracle {
     }
 
     /// `done` is none if it is not known.
-    pub(crate) fn configured(&mut self, name: &str, config: PartitionConfig, done: Option<bool>) {
+    pub(crate) fn configured(&mut self, name: &str, config: PartitionSettings, done: Option<bool>) {
         let (Some(truth), Some(done)) = (self.truth(name), done) else { return };
         if let Some(at) = truth.asked.iter().position(|asked| *asked == config) {
             truth.asked.remove(at);

@@ -1,7 +1,9 @@
 //! What a world asks of the log, a step at a time.
 
 use bytes::Bytes;
-use thalweg::{Ack, AppendOptions, Batch, Header, Offset, PartitionConfig, Record, Retention};
+use thalweg::config::PartitionSettings;
+use thalweg::internal::replacing;
+use thalweg::{Ack, AppendOptions, Batch, Header, Offset, Record, Retention};
 use thalweg_tests::Host;
 
 use crate::simulated::random_faults::promises;
@@ -214,13 +216,13 @@ impl World<'_> {
         let Some(name) = self.pick_partition() else { return };
         let truth = &self.oracle.there[&name];
         let config = *truth.asked.last().unwrap_or(&truth.config);
-        self.configure(name, PartitionConfig { compress: !config.compress, ..config });
+        self.configure(name, PartitionSettings { compress: !config.compress, ..config });
     }
 
-    pub(crate) fn configure(&mut self, name: String, config: PartitionConfig) {
+    pub(crate) fn configure(&mut self, name: String, config: PartitionSettings) {
         self.events.note(format!("configure {name}: {config:?}"));
         self.oracle.there.get_mut(&name).expect("it is there").ask(config);
-        let ticket = self.log().partition(&name).expect("it is there").configure(config.with_all_stated());
+        let ticket = self.log().partition(&name).expect("it is there").configure(replacing(config));
         self.ask(Asked::Configure { name, config: Box::new(config), ticket });
     }
 
@@ -231,9 +233,9 @@ impl World<'_> {
         self.ask(Asked::Delete { name, ticket });
     }
 
-    fn partition_config(&mut self) -> PartitionConfig {
+    fn partition_config(&mut self) -> PartitionSettings {
         let compact = self.swarm.has(Kind::Compaction) && self.random.chance(0.4);
-        let mut config = PartitionConfig { compact, ..PartitionConfig::default() };
+        let mut config = PartitionSettings { compact, ..PartitionSettings::default() };
         if self.swarm.has(Kind::Retention) {
             config.retention = match self.random.below(3) {
                 0 => Retention { bytes_max: Some(20_000), age_max_ms: None },
@@ -260,7 +262,7 @@ impl World<'_> {
         }
         let config = self.partition_config();
         self.events.note(format!("create {name}: {config:?}"));
-        let creating = self.log().start_create(&name, config);
+        let creating = self.log().start_create(&name, thalweg::internal::creating(config));
         self.oracle.creating(&name, config);
         self.ask(Asked::Create { name, creating });
     }

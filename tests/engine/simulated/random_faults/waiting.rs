@@ -4,8 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use thalweg::config::PartitionSettings;
 use thalweg::detail::{AtomicAppendResult, Creating};
-use thalweg::{AppendError, AppendResult, ControlError, PartitionConfig, PartitionId, Record, Ticket};
+use thalweg::{AppendError, AppendResult, ControlError, PartitionId, Record, Ticket};
 
 use crate::simulated::random_faults::appenders::{Buffered, Opening};
 use crate::simulated::random_faults::oracle::{Answer, is_unknown, is_unknown_change};
@@ -44,7 +45,7 @@ pub(crate) enum Asked {
     },
     Configure {
         name: String,
-        config: Box<PartitionConfig>,
+        config: Box<PartitionSettings>,
         ticket: Change,
     },
 }

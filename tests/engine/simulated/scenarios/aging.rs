@@ -8,7 +8,7 @@ use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small, unpacked};
 use crate::simulated::scenarios::{check, keeps_working, value};
 use crate::simulated::year::bounds::{BATCH_OVERHEAD_BYTES, writable_bytes};
 
-const COMPACTED: fn() -> PartitionConfig = || PartitionConfig { compact: true, ..PartitionConfig::default() };
+const COMPACTED: fn() -> PartitionConfig = || PartitionConfig::default().with_compact(true);
 
 async fn open(change: impl FnOnce(&mut Config)) -> Sim {
     let mut config = small();
@@ -20,10 +20,7 @@ async fn open(change: impl FnOnce(&mut Config)) -> Sim {
 }
 
 fn retaining_ms(age_ms: u64) -> PartitionConfig {
-    PartitionConfig {
-        retention: Retention { age_max_ms: Some(age_ms), bytes_max: None },
-        ..Default::default()
-    }
+    PartitionConfig::default().with_retention(Retention { age_max_ms: Some(age_ms), bytes_max: None })
 }
 
 /// How often `text` is in the log's files.
@@ -158,7 +155,7 @@ fn a_short_segment_age_does_not_copy_an_expiring_run_over_and_over() {
     const SEGMENT_MS: u64 = 200;
     block_on(async {
         let mut host = open(|_| ()).await;
-        let settings = PartitionConfig { segment_age_max_ms: Some(SEGMENT_MS), ..retaining_ms(30_000) };
+        let settings = retaining_ms(30_000).with_segment_age_max_ms(Some(SEGMENT_MS));
         let p = host.create_with("p", settings).await.unwrap();
         for _ in 0..RECORDS {
             host.append(&p, vec![7; 2000]).await;
@@ -300,7 +297,7 @@ fn the_segments_of_partitions_full_of_tombstones_level_off() {
     let mut random = SimRandom::new(0, "partitions");
     block_on(async {
         let mut host = open(|it| it.segment.merge_fan_in = Config::default().segment.merge_fan_in).await;
-        let config = PartitionConfig { tombstone_age_ms: TOMBSTONE_ROUNDS * ROUND_MS, ..COMPACTED() };
+        let config = COMPACTED().with_tombstone_age_ms(TOMBSTONE_ROUNDS * ROUND_MS);
         let (mut partitions, mut sums) = (Vec::new(), [0; 8]);
         for n in 0..PARTITIONS {
             partitions.push(host.create_with(&format!("p{n}"), config).await.unwrap());

@@ -82,7 +82,7 @@ fn a_wait_reports_a_refusal_once_the_records_before_it_are_durable() {
     block_on(async {
         let (mut host, p, mut appender) = open(0).await;
         // The setting takes effect while the records are in the buffer. Only the second batch lacks a key.
-        let _compacting = p.configure(PartitionConfig { compact: true, ..PartitionConfig::default() });
+        let _compacting = p.configure(PartitionConfig::default().with_compact(true));
         host.shard().turn();
         for index in 0..60 {
             let record = BorrowedRecord::new(&[7; 1000]);

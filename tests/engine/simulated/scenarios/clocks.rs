@@ -18,7 +18,7 @@ async fn expires_on_time(has_later_records: bool) {
     let mut host = Sim::new(config, 1);
     host.open().await;
     let retention = Retention { bytes_max: None, age_max_ms: Some(AGE_MS) };
-    let p = host.create_with("p", PartitionConfig { retention, ..PartitionConfig::default() }).await.unwrap();
+    let p = host.create_with("p", PartitionConfig::default().with_retention(retention)).await.unwrap();
     host.disk.shift_wall_ms(YEAR_MS);
     host.append(&p, "ahead").await;
     host.until("sealed", |stats| stats.files_sealed > 0).await;
@@ -51,7 +51,7 @@ async fn with_a_record(age_ms: i64) -> Sim {
     let mut host = Sim::new(config, 1);
     host.open().await;
     let retention = Retention { bytes_max: None, age_max_ms: Some(age_ms as u64) };
-    let p = host.create_with("p", PartitionConfig { retention, ..PartitionConfig::default() }).await.unwrap();
+    let p = host.create_with("p", PartitionConfig::default().with_retention(retention)).await.unwrap();
     host.append(&p, "first").await;
     host
 }

@@ -1,5 +1,6 @@
 //! Compaction of replicas with gaps, which may span more offsets than one pass remembers.
 
+use thalweg::internal::replacing;
 use thalweg::{FetchOptions, LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
@@ -20,9 +21,8 @@ fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
         let write = write.append(Record::tombstone("A")).append(Record::new("v").with_key("last"));
         host.drive(write.set_high_watermark(Offset(end)).submit()).await.unwrap();
         // Only now, so that all of it is compacted at once.
-        let settings =
-            PartitionConfig { compact: true, tombstone_age_ms: 1000, ..PartitionConfig::default() };
-        host.drive(p.configure(settings.with_all_stated())).await.unwrap();
+        let settings = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(1000);
+        host.drive(p.configure(replacing(settings))).await.unwrap();
         // More than once: what was behind the point where memory was full may come later.
         for _ in 0..3 {
             host.pause(60_000).await;
@@ -58,7 +58,7 @@ fn compaction_drops_all_gaps_but_the_last_and_keeps_their_epochs() {
     let mut host = Sim::new(config, 1);
     block_on(async {
         host.open().await;
-        let settings = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let settings = PartitionConfig::default().with_compact(true);
         let replica = host.drive(host.log().create_replica("p", settings, None)).await.unwrap();
         let mut write = replica.write(LeaderEpoch(9)).append_gap(Offset(0), LeaderEpoch(1), 5);
         write = write.append_at(Offset(5), LeaderEpoch(2), Record::new("v").with_key("k"));

@@ -86,7 +86,7 @@ impl World {
     async fn create(&mut self) {
         let (name, compact) = (self.marker(), self.random.chance(0.4));
         let compact_lag_ms = self.random.below(2) * 3_600_000;
-        let config = PartitionConfig { compact, compact_lag_ms, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(compact).with_compact_lag_ms(compact_lag_ms);
         self.host.create_with(&name, config.with_compress(self.random.chance(0.5))).await.unwrap();
         self.model.insert(name, (compact, Records::new()));
     }
@@ -230,7 +230,7 @@ fn the_name_of_an_empty_partition_leaves_a_file_that_could_be_promoted() {
 fn a_last_tombstone_leaves_unless_it_is_kept_and_readers_reach_the_end() {
     block_on(async {
         let mut host = opened(2).await;
-        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true);
         let p = host.create_with("p", config).await.unwrap();
         host.append(&p, Record::new("stays").with_key("bob")).await;
         host.append(&p, Record::new(marker(1)).with_key(marker(2))).await;
@@ -383,7 +383,7 @@ fn it_fails_on_a_full_or_hung_disk_without_a_tier_and_when_the_log_closes() {
         host.reopen().await;
         assert_eq!(erasing.await, Err(AppendError::Closed.into()));
 
-        host.create_with("t", PartitionConfig { tiered: true, ..PartitionConfig::default() }).await.unwrap();
+        host.create_with("t", PartitionConfig::default().with_tiered(true)).await.unwrap();
         assert_eq!(erase(&mut host, COMPACT).await, Err(EraseError::NoTieredStorage));
         check(&mut host, 0, end).await;
     });

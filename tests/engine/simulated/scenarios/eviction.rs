@@ -16,7 +16,7 @@ const END: Offset = Offset(20);
 /// A sealed, uncached partition and its remote copy. Each record's timestamp is its offset.
 async fn uploaded(host: &mut Sim) -> (Partition, Arc<Shelf>) {
     host.open().await;
-    let p = host.create_with("p", PartitionConfig { tiered: true, ..Default::default() }).await.unwrap();
+    let p = host.create_with("p", PartitionConfig::default().with_tiered(true)).await.unwrap();
     for offset in 0..END.0 {
         host.append(&p, Record::new(value(offset)).at_ms(offset as i64)).await;
     }

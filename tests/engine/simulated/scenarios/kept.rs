@@ -7,7 +7,7 @@ use crate::simulated::scenarios::clocks::OPENING_MS;
 
 fn keeping(age_ms: u64) -> PartitionConfig {
     let retention = Retention { bytes_max: None, age_max_ms: Some(age_ms) };
-    PartitionConfig { retention, ..PartitionConfig::default() }
+    PartitionConfig::default().with_retention(retention)
 }
 
 async fn open(seal_age_max_ms: u64) -> Sim {
@@ -27,7 +27,7 @@ fn old_events_stay_for_one_retention_from_their_arrival() {
     {
         block_on(async {
             let mut host = open(seal_ms).await;
-            host.create_with("p", PartitionConfig { compact, ..keeping(80 * ROUND_MS) }).await.unwrap();
+            host.create_with("p", keeping(80 * ROUND_MS).with_compact(compact)).await.unwrap();
             let mut sent_ms = Vec::new();
             for offset in 0..160 {
                 sent_ms.push(host.disk.now().0 / 1_000_000);
@@ -63,7 +63,7 @@ fn old_events_stay_for_one_retention_from_their_arrival() {
 fn old_events_are_exempt_from_compaction_for_their_lag() {
     block_on(async {
         let mut host = open(50).await;
-        let config = PartitionConfig { compact: true, compact_lag_ms: 10_000, ..PartitionConfig::default() };
+        let config = PartitionConfig::default().with_compact(true).with_compact_lag_ms(10_000);
         let p = host.create_with("p", config).await.unwrap();
         for _ in 0..10 {
             host.append(&p, Record::new("v").with_key("k").at_ms(1)).await;

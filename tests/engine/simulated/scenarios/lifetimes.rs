@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use thalweg::config::PartitionSettings;
+use thalweg::internal::creating;
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
-use thalweg::{Config, Partition, PartitionConfig, ReadFrom, Record, ShardStats};
+use thalweg::{Config, Partition, ReadFrom, Record, ShardStats};
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
@@ -23,15 +25,15 @@ const KEYS: u64 = 5;
 /// The partition that outlives the others.
 #[derive(Clone, Copy)]
 struct Kept {
-    config: PartitionConfig,
+    config: PartitionSettings,
     /// It gets a record with one in this many of the others.
     one_in: u64,
     record_bytes: u64,
 }
 
 impl Kept {
-    fn small(change: impl FnOnce(&mut PartitionConfig)) -> Kept {
-        let mut config = PartitionConfig::default();
+    fn small(change: impl FnOnce(&mut PartitionSettings)) -> Kept {
+        let mut config = PartitionSettings::default();
         change(&mut config);
         Kept { config, one_in: LOAD / RECORD_BYTES / 10, record_bytes: 100 }
     }
@@ -87,13 +89,13 @@ impl Mixed {
         host.disk.set_options(SimOptions { latency_ns_min, latency_ns_max, ..SimOptions::random() });
         host.disk.set_limits(iops, BANDWIDTH, 20_000);
         (host.maintenance.disk_iops, host.maintenance.disk_bytes_per_s) = (iops, BANDWIDTH);
-        let (mut busy, mut brief) = (Vec::new(), PartitionConfig::default());
+        let (mut busy, mut brief) = (Vec::new(), PartitionSettings::default());
         brief.retention.bytes_max = Some(1);
         block_on(async {
             host.open().await;
-            host.create_with("kept", kept.config).await.unwrap();
+            host.create_with("kept", creating(kept.config)).await.unwrap();
             for nth in 0..busy_partitions {
-                busy.push(host.create_with(&format!("p{nth}"), brief).await.unwrap());
+                busy.push(host.create_with(&format!("p{nth}"), creating(brief)).await.unwrap());
             }
         });
         let mut mixed = Mixed { host, busy, kept, kept_end: 0, random: SimRandom::new(1, "arrivals") };
@@ -271,12 +273,13 @@ async fn check_power_cut(config: &Config, disk: &SimDisk, acknowledged: u64) {
 
 #[test]
 fn kept_records_survive_a_power_cut_at_any_step_from_promotion_to_recycling() {
-    let (mut config, mut brief) = (small(), PartitionConfig::default());
+    let (mut config, mut brief) = (small(), PartitionSettings::default());
     (config.wal.file_bytes, brief.retention.bytes_max) = (320 << 10, Some(1));
     config.segment.promote_partitions_max = 2;
     let mut host = Sim::new(config.clone(), 1);
     block_on(host.open());
-    let (p, busy) = (block_on(host.create("p")), block_on(host.create_with("busy", brief)).unwrap());
+    let (p, busy) =
+        (block_on(host.create("p")), block_on(host.create_with("busy", creating(brief))).unwrap());
     let (disk, mut steps, mut has_copied) = (host.disk.clone(), 0u64, false);
     let large = vec![b'v'; 32_000];
     for end in 0..24 {

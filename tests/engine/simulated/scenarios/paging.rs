@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use thalweg::internal::replacing;
 use thalweg::{LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_io::sim::OpKind;
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -70,11 +71,9 @@ fn trims_retention_and_deletions_reach_into_index_files() {
         let p = host.partition("p");
         let bytes_max = Some(host.describe(&p).await.bytes / 250 * 100);
         let retention = Retention { bytes_max, age_max_ms: None };
-        host.drive(
-            p.configure(PartitionConfig { retention, ..PartitionConfig::default() }.with_all_stated()),
-        )
-        .await
-        .unwrap();
+        host.drive(p.configure(replacing(PartitionConfig::default().with_retention(retention))))
+            .await
+            .unwrap();
         host.settled().await;
         let stats = host.stats().await;
         assert_eq!((stats.segments, stats.index_files), (100, index_files(&host).len() as u64));
@@ -111,9 +110,8 @@ fn a_truncation_reaches_into_index_files() {
 fn compaction_that_is_turned_on_reaches_into_index_files() {
     block_on(async {
         let mut host = aged().await;
-        let (p, settings) =
-            (host.partition("p"), PartitionConfig { compact: true, ..PartitionConfig::default() });
-        host.drive(p.configure(settings.with_all_stated())).await.unwrap();
+        let (p, settings) = (host.partition("p"), PartitionConfig::default().with_compact(true));
+        host.drive(p.configure(replacing(settings))).await.unwrap();
         host.settled().await;
         assert!(host.describe(&p).await.segments < 30);
         host.reopen().await;

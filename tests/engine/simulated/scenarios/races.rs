@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thalweg::internal::replacing;
 use thalweg::{Offset, PartitionConfig, ReadFrom, Retention};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -117,8 +118,8 @@ fn a_segment_that_dies_goes_one_way_only() {
                 // each of them is a WAL file again, or goes.
                 if n == 600 {
                     let retention = Retention { bytes_max: Some(600 << 10), ..Retention::default() };
-                    let config = PartitionConfig { retention, ..PartitionConfig::default() };
-                    host.drive(p.configure(config.with_all_stated())).await.unwrap();
+                    let config = PartitionConfig::default().with_retention(retention);
+                    host.drive(p.configure(replacing(config))).await.unwrap();
                 }
                 let tickets: Vec<_> = (0..4).map(|_| p.append(vec![b'x'; 4000])).collect();
                 for ticket in tickets {

@@ -165,7 +165,7 @@ fn reads_match_the_model_in_the_cache_and_on_disk_and_after_a_trim() {
 
 #[test]
 fn reads_match_the_model_across_the_gaps_of_compaction() {
-    on_seeds(PartitionConfig { compact: true, ..Default::default() }, async |host, p, random, mut model| {
+    on_seeds(PartitionConfig::default().with_compact(true), async |host, p, random, mut model| {
         write(host, &p, random, &mut model).await;
         seal(host, &p).await;
         host.settled().await;
@@ -181,7 +181,7 @@ fn reads_match_the_model_across_the_gaps_of_compaction() {
 
 #[test]
 fn reads_match_the_model_in_tiered_storage_and_fail_without_it() {
-    on_seeds(PartitionConfig { tiered: true, ..Default::default() }, async |host, p, random, mut model| {
+    on_seeds(PartitionConfig::default().with_tiered(true), async |host, p, random, mut model| {
         let shelf = Arc::new(Shelf::default());
         let uploaded = shelf.copy(host, &p, 0).await;
         write(host, &p, random, &mut model).await;

@@ -181,8 +181,7 @@ fn the_scrub_gives_up_a_local_copy_only_for_a_bad_sector() {
     let passing = HOST_FAULTS.map(|fault| (fault, u64::MAX)).into_iter().chain([((OpKind::Read, EIO), 20)]);
     for (fault, times) in passing.chain([((OpKind::Read, EIO), u64::MAX)]) {
         block_on(async {
-            let (mut host, end, first) =
-                sealed(PartitionConfig { tiered: true, ..PartitionConfig::default() }).await;
+            let (mut host, end, first) = sealed(PartitionConfig::default().with_tiered(true)).await;
             host.maintenance.scrub_period_ms = SCRUB_PERIOD_MS;
             host.reopen().await;
             fail(&host, &first, fault, times);

@@ -95,8 +95,7 @@ fn verify_reads_a_scattered_segment_once() {
 fn a_file_with_a_compacted_partition_is_copied() {
     block_on(async {
         let mut host = open(3).await;
-        let compacted =
-            host.partition("p0").configure(PartitionConfig { compact: true, ..Default::default() });
+        let compacted = host.partition("p0").configure(PartitionConfig::default().with_compact(true));
         host.drive(compacted).await.unwrap();
         load(&mut host, 0).await;
         let stats = host.stats().await;

@@ -16,7 +16,7 @@ fn readers_and_uploads_gain_on_the_writer_under_the_strictest_limits() {
             host.config().segment.background_bytes_per_s = MIB;
             host.open().await;
             host.log().set_io_policy(IoPolicy::Latency);
-            let config = PartitionConfig { tiered: for_history, ..PartitionConfig::default() };
+            let config = PartitionConfig::default().with_tiered(for_history);
             let p = host.create_with("p", config).await.unwrap();
             fill(&mut host, &p, 0, 750).await;
             host.settled().await;
@@ -82,13 +82,13 @@ fn check_levels_off(slow: OpKind, config: PartitionConfig, partitions: usize) {
 
 #[test]
 fn backpressure_bounds_the_disk_use_of_slow_compaction() {
-    check_levels_off(OpKind::Read, PartitionConfig { compact: true, ..PartitionConfig::default() }, 1);
+    check_levels_off(OpKind::Read, PartitionConfig::default().with_compact(true), 1);
 }
 
 #[test]
 fn backpressure_bounds_the_disk_use_of_slow_removal() {
     let retention = Retention { bytes_max: Some(64 << 10), age_max_ms: None };
-    check_levels_off(OpKind::Truncate, PartitionConfig { retention, ..PartitionConfig::default() }, 20);
+    check_levels_off(OpKind::Truncate, PartitionConfig::default().with_retention(retention), 20);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn compaction_that_fails_does_not_slow_appends() {
     let mut host = Sim::new(small(), 0);
     block_on(async {
         host.open().await;
-        let p = host.create_with("p", PartitionConfig { compact: true, ..PartitionConfig::default() }).await;
+        let p = host.create_with("p", PartitionConfig::default().with_compact(true)).await;
         let p = [p.unwrap()];
         // Promotion creates no segment, so only compaction opens one.
         host.disk.plan(FaultRule::new(OpKind::Open, Effect::Error(5)).on(".log").always());

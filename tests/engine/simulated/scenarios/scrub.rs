@@ -118,8 +118,7 @@ impl RemoteLog for Bucket {
 fn a_corrupt_run_is_left_to_the_bucket_if_it_is_uploaded_and_else_to_the_replicas() {
     for is_uploaded in [true, false] {
         block_on(async {
-            let (mut host, end) =
-                sealed(PartitionConfig { tiered: true, ..PartitionConfig::default() }).await;
+            let (mut host, end) = sealed(PartitionConfig::default().with_tiered(true)).await;
             let p = host.partition("p");
             let uploaded = Offset(if is_uploaded { end } else { 10 });
             host.drive(p.set_remote_range(Offset(0)..uploaded, Arc::new(Bucket))).await;

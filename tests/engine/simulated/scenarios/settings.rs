@@ -2,8 +2,8 @@
 
 use std::assert_matches;
 
-use thalweg::internal::with_format_version;
-use thalweg::{ControlError, PartitionConfig, Retention};
+use thalweg::internal::{creating, replacing, with_format_version};
+use thalweg::{ControlError, PartitionConfig};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
 use super::on_disks;
@@ -13,21 +13,22 @@ fn nothing() -> PartitionConfig {
 }
 
 fn keeping(age_ms: u64) -> PartitionConfig {
-    PartitionConfig { retention: Retention { bytes_max: None, age_max_ms: Some(age_ms) }, ..nothing() }
+    nothing().with_retention_age_max_ms(Some(age_ms))
 }
 
-/// Restarts the program, which opens its partition with `config`. Returns the partition's settings.
+/// Restarts the program, which opens its partition with `config`. Returns the partition's settings, as a
+/// request that omits the defaults.
 async fn run(host: &mut Sim, config: PartitionConfig) -> PartitionConfig {
     host.end_and_open(false).await;
     let p = host.log().open_or_create("p", config).unwrap();
     host.pause(200).await;
-    host.describe(&p).await.config
+    creating(host.describe(&p).await.config)
 }
 
 async fn configure(host: &mut Sim, config: PartitionConfig) -> Result<PartitionConfig, ControlError> {
     let p = host.partition("p");
     host.drive(p.configure(config)).await?;
-    Ok(host.describe(&p).await.config)
+    Ok(creating(host.describe(&p).await.config))
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn an_opening_applies_what_the_program_has_changed_and_spares_an_operators_chang
         let compacted = keeping(70_000).with_compact(true);
         assert_eq!(run(&mut host, keeping(30_000).with_compact(true)).await, compacted);
         assert_eq!(run(&mut host, keeping(6000)).await, keeping(6000).with_compact(true));
-        assert_eq!(run(&mut host, nothing().with_all_stated()).await, nothing());
+        assert_eq!(run(&mut host, replacing(nothing())).await, nothing());
     });
 }
 
@@ -67,13 +68,15 @@ fn no_restart_after_an_upgrade_applies_what_the_earlier_release_ignored() {
         host.create("p").await;
         *host.config() = with_format_version(host.config().clone(), 4);
         assert_eq!(run(&mut host, nothing()).await, nothing());
+        // Stating one setting does not end the protection of the others.
+        assert_eq!(run(&mut host, nothing().with_compress(false)).await, nothing());
         let stale = keeping(5000).with_compact(true).with_compact_lag_ms(7);
         for _ in 0..3 {
             assert_eq!(run(&mut host, stale).await, nothing().with_compact_lag_ms(7));
             host.append(&host.partition("p"), "v").await;
         }
         let changed = stale.with_retention_age_max_ms(Some(6000));
-        assert_eq!(run(&mut host, changed).await, changed.with_compact(false));
+        assert_eq!(run(&mut host, changed).await, keeping(6000).with_compact_lag_ms(7));
         assert_eq!(configure(&mut host, stale).await, Ok(stale));
     });
 }
@@ -101,23 +104,25 @@ fn changes_in_flight_build_on_each_other() {
 }
 
 #[test]
-fn configure_keeps_what_it_omits_or_says_that_the_call_is_unclear() {
+fn configure_keeps_what_it_omits() {
     on_disks(async |mut host| {
         host.open().await;
-        let tiered = PartitionConfig { tiered: true, ..nothing() };
-        let p = host.create_with("p", tiered).await.unwrap();
-        assert_eq!(configure(&mut host, keeping(5000)).await, Ok(keeping(5000).with_tiered(true)));
-        for unclear in [tiered, nothing()] {
-            let refused = configure(&mut host, unclear).await;
-            assert_matches!(
-                refused,
-                Err(ControlError::UnclearSetting { setting: "retention.age_max_ms", .. })
-            );
+        let tiered = nothing().with_tiered(true);
+        host.create_with("p", tiered).await.unwrap();
+        for config in [keeping(5000), tiered, nothing()] {
+            assert_eq!(configure(&mut host, config).await, Ok(keeping(5000).with_tiered(true)));
         }
         assert_eq!(configure(&mut host, nothing().with_tiered(false)).await, Ok(keeping(5000)));
-        let mut present = host.describe(&p).await.config;
-        present.retention.age_max_ms = None;
-        assert_eq!(configure(&mut host, present).await, Ok(nothing()));
+        assert_eq!(configure(&mut host, nothing().with_retention_age_max_ms(None)).await, Ok(nothing()));
+    });
+}
+
+#[test]
+fn a_limit_that_a_program_lifts_is_lifted() {
+    on_disks(async |mut host| {
+        host.open().await;
+        host.create_with("p", nothing().with_retention_bytes_max(Some(1_000_000))).await.unwrap();
+        assert_eq!(run(&mut host, nothing().with_retention_bytes_max(None)).await, nothing());
     });
 }
 

@@ -1,6 +1,7 @@
 //! Out of space.
 
 use thalweg::detail::ShardId;
+use thalweg::internal::replacing;
 use thalweg::internal::wal::group::GroupHeader;
 use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig};
 use thalweg_io::BLOCK;
@@ -153,8 +154,8 @@ fn a_closed_log_opens_on_a_full_disk_with_many_settings_to_replay() {
         host.open().await;
         let partition = host.create("p").await;
         for _ in 0..40 {
-            let settings = (0..100).map(|n| PartitionConfig { compact: n % 2 == 0, ..Default::default() });
-            for ticket in Vec::from_iter(settings.map(|it| partition.configure(it.with_all_stated()))) {
+            let settings = (0..100).map(|n| PartitionConfig::default().with_compact(n % 2 == 0));
+            for ticket in Vec::from_iter(settings.map(|it| partition.configure(replacing(it)))) {
                 host.drive(ticket).await.unwrap();
             }
         }

@@ -95,7 +95,7 @@ fn a_range_of_times_equals_a_filter_wherever_its_records_are() {
         let (host, random) = (&mut host, &mut random);
         block_on(async {
             host.open().await;
-            let config = PartitionConfig { compact: seed % 2 == 1, ..PartitionConfig::default() };
+            let config = PartitionConfig::default().with_compact(seed % 2 == 1);
             let p = host.create_with("p", config).await.unwrap();
             write(host, &p, random, 60).await;
             compare(host, random, "format version 3").await;

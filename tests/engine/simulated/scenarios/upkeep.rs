@@ -2,19 +2,19 @@
 
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords};
+use thalweg::internal::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, replacing};
 use thalweg::{Batch, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
 use crate::simulated::scenarios::{fill, on_disks};
 
 fn compacted() -> PartitionConfig {
-    PartitionConfig { compact: true, ..PartitionConfig::default() }
+    PartitionConfig::default().with_compact(true)
 }
 
 fn expiring(age_max_ms: u64) -> PartitionConfig {
     let retention = Retention { bytes_max: None, age_max_ms: Some(age_max_ms) };
-    PartitionConfig { retention, ..PartitionConfig::default() }
+    PartitionConfig::default().with_retention(retention)
 }
 
 /// Segments share what many partitions have, and nothing is merged but for compaction.
@@ -90,7 +90,7 @@ fn a_merge_that_does_not_fit_on_the_disk_waits_and_appends_go_on() {
         let used = (1 << 40) - host.disk.free_bytes();
         host.disk.set_capacity(used + (3 << 20));
         let before = host.stats().await;
-        host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
+        host.drive(p.configure(replacing(compacted()))).await.unwrap();
         for n in 0..200 {
             host.append(&p, Record::new(vec![b'v'; 1000]).with_key(format!("{n}"))).await;
             host.pause(10).await;
@@ -128,7 +128,7 @@ fn a_damaged_segment_holds_no_other_up_and_is_tried_less_and_less_often() {
         host.settled().await;
         damage(&host, b"to be damaged");
         for p in [&bad, &good] {
-            host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
+            host.drive(p.configure(replacing(compacted()))).await.unwrap();
         }
         host.until("compacted", |stats| stats.segments_merged > 0).await;
         host.pause(60_000).await;
@@ -146,7 +146,7 @@ async fn merging(host: &mut Sim) -> Partition {
     let p = host.create("p").await;
     write_keys(host, &p, 3000, 3000).await;
     host.settled().await;
-    host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
+    host.drive(p.configure(replacing(compacted()))).await.unwrap();
     let clock = host.create("clock").await;
     let written = |host: &Sim| {
         host.files().iter().any(|(name, len)| name.ends_with(".tmp") && (1 << 18..1 << 19).contains(len))
@@ -166,7 +166,7 @@ async fn merging(host: &mut Sim) -> Partition {
 fn retention_acts_while_a_merge_is_under_way() {
     on_disks(async |mut host| {
         let clock = merging(&mut host).await;
-        host.drive(clock.configure(expiring(100).with_all_stated())).await.unwrap();
+        host.drive(clock.configure(replacing(expiring(100)))).await.unwrap();
         while host.describe(&clock).await.log_start == Offset(0) {
             host.append(&clock, "tick").await;
             host.pause(1).await;
@@ -210,7 +210,7 @@ fn a_tombstone_with_an_old_timestamp_is_there_for_its_time() {
     on_disks(async |mut host| {
         host.config().segment.run_bytes_min = 0;
         host.open().await;
-        let config = PartitionConfig { tombstone_age_ms: 60_000, ..compacted() };
+        let config = compacted().with_tombstone_age_ms(60_000);
         let p = host.create_with("p", config).await.unwrap();
         host.append(&p, Record::new("v").with_key("k")).await;
         host.append(&p, Record::tombstone("k").at_ms(1)).await;
@@ -256,11 +256,7 @@ struct Interrupting(Arc<Mutex<Option<Partition>>>);
 impl OpaqueRecords for Interrupting {
     fn visit(&self, batch: &OpaqueBatch<'_>, each: &mut dyn FnMut(OpaqueRecord<'_>)) -> Result<(), String> {
         if let Some(partition) = self.0.lock().unwrap().take() {
-            drop(
-                partition.configure(
-                    PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() }.with_all_stated(),
-                ),
-            );
+            drop(partition.configure(replacing(compacted().with_tombstone_age_ms(u64::MAX))));
         }
         Letters.visit(batch, each)
     }
@@ -277,7 +273,7 @@ fn a_compaction_in_progress_keeps_tombstones_whose_age_limit_has_risen() {
         host.config().opaque = Some(OpaqueFormat::new(Interrupting(armed.clone())));
         block_on(async {
             host.open().await;
-            let config = PartitionConfig { tombstone_age_ms: 60_000, ..compacted() };
+            let config = compacted().with_tombstone_age_ms(60_000);
             let p = host.create_with("p", config).await.unwrap();
             for letter in ["a", "B"] {
                 host.append(&p, Batch::Opaque { bytes: letter.into(), count: 1, max_timestamp_ms: 1 }).await;
@@ -311,9 +307,7 @@ fn what_was_deleted_stays_deleted_though_a_life_without_its_format_lay_between()
         for letters in ["AB", "a", "C"] {
             host.append(&p, batch(letters)).await;
         }
-        host.drive(p.configure(PartitionConfig { tombstone_age_ms: 0, ..compacted() }.with_all_stated()))
-            .await
-            .unwrap();
+        host.drive(p.configure(replacing(compacted().with_tombstone_age_ms(0)))).await.unwrap();
         host.until("compacted", |stats| stats.segments_merged > 0).await;
         host.settled().await;
         host.close().await;

@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 
+use thalweg::config::PartitionSettings;
 use thalweg::detail::DiskStats;
-use thalweg::internal::with_full_wal;
-use thalweg::{Ack, Config, Partition, PartitionConfig, Record, ShardStats};
+use thalweg::internal::{creating, with_full_wal};
+use thalweg::{Ack, Config, Partition, Record, ShardStats};
 use thalweg_io::sim::{SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on};
 
@@ -38,16 +39,16 @@ fn empty_disk(config: Config, iops: u64, burst_ms: u64) -> Sim {
 }
 
 impl Volume {
-    fn open(iops: u64, burst_ms: u64, change: impl FnOnce(&mut Sim, &mut PartitionConfig)) -> Volume {
+    fn open(iops: u64, burst_ms: u64, change: impl FnOnce(&mut Sim, &mut PartitionSettings)) -> Volume {
         let mut config = Config::new("data");
         (config.wal.file_bytes, config.cache.bytes, config.wal.recovery_target_ms) = (8 << 20, 32 << 20, 10);
-        let (mut host, mut partition) = (empty_disk(config, iops, burst_ms), PartitionConfig::default());
+        let (mut host, mut partition) = (empty_disk(config, iops, burst_ms), PartitionSettings::default());
         change(&mut host, &mut partition);
         let mut partitions = Vec::new();
         block_on(async {
             host.open().await;
             for nth in 0..10 {
-                partitions.push(host.create_with(&format!("p{nth}"), partition).await.unwrap());
+                partitions.push(host.create_with(&format!("p{nth}"), creating(partition)).await.unwrap());
             }
         });
         Volume { host, partitions, random: SimRandom::new(1, "arrivals") }

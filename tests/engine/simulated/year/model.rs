@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{PartitionConfig, ReadFrom, Record};
+use thalweg::config::PartitionSettings;
+use thalweg::{ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim};
 
 /// Each value starts with this and its record's number, by which it is found in the files.
@@ -29,7 +30,7 @@ impl Written {
 
 #[derive(Default)]
 pub(super) struct Topic {
-    pub config: PartitionConfig,
+    pub config: PartitionSettings,
     /// The numbers of its records, by offset.
     pub records: Vec<usize>,
     /// The log start offset that it has been seen with, and the highest that was asked for.

@@ -1,6 +1,8 @@
 //! What happens to the log, two hours at a time.
 
-use thalweg::{AppendError, Config, Offset, PartitionConfig, Retention};
+use thalweg::config::PartitionSettings;
+use thalweg::internal::{creating, replacing};
+use thalweg::{AppendError, Config, Offset, Retention};
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, HostExt, Sim, small};
 
@@ -38,8 +40,8 @@ fn config(random: &mut SimRandom) -> Config {
     config
 }
 
-fn retaining(age_max_ms: Option<u64>, bytes_max: Option<u64>) -> PartitionConfig {
-    PartitionConfig { retention: Retention { age_max_ms, bytes_max }, ..PartitionConfig::default() }
+fn retaining(age_max_ms: Option<u64>, bytes_max: Option<u64>) -> PartitionSettings {
+    PartitionSettings { retention: Retention { age_max_ms, bytes_max }, ..PartitionSettings::default() }
 }
 
 pub(super) async fn live(seed: u64, days: u64) {
@@ -75,14 +77,14 @@ impl Story {
             thalweg_io::Backend::wall_ms(&host.disk.backend()) - (host.disk.now().0 / 1_000_000) as i64;
         let (model, watch, tenants) = Default::default();
         let mut story = Story { host, random, model, watch, tenants, tenants_made: 0, epoch_ms };
-        let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let compacted = PartitionSettings { compact: true, ..PartitionSettings::default() };
         for (name, config) in [
             ("idle", retaining(Some(1000 * DAY_MS), None)),
             ("busy", retaining(Some(DAY_MS), None)),
             ("sized", retaining(None, Some(300_000))),
             ("slow", retaining(Some(15 * DAY_MS), None)),
             ("audit", retaining(Some(500 * DAY_MS), None)),
-            ("queue", PartitionConfig::default()),
+            ("queue", PartitionSettings::default()),
             ("offsets", compacted),
             ("table", compacted),
         ] {
@@ -101,8 +103,8 @@ impl Story {
         self.epoch_ms + (self.host.disk.now().0 / 1_000_000) as i64
     }
 
-    async fn create(&mut self, name: &str, config: PartitionConfig) {
-        self.host.create_with(name, config).await.unwrap();
+    async fn create(&mut self, name: &str, config: PartitionSettings) {
+        self.host.create_with(name, creating(config)).await.unwrap();
         self.model.topics.insert(name.to_owned(), Topic { config, ..Topic::default() });
     }
 
@@ -110,7 +112,7 @@ impl Story {
         while self.tenants.len() < TENANTS {
             self.tenants_made += 1;
             let name = format!("tenant-{}", self.tenants_made);
-            self.create(&name, PartitionConfig::default()).await;
+            self.create(&name, PartitionSettings::default()).await;
             self.tenants.push(name);
         }
     }
@@ -170,10 +172,7 @@ impl Story {
             4 | 18 => self.fill_the_disk(day % 20 == 18).await,
             7 | 12 => {
                 let config = retaining(Some((1 + self.random.below(4)) * DAY_MS / 2), None);
-                self.host
-                    .drive(self.host.partition("busy").configure(config.with_all_stated()))
-                    .await
-                    .unwrap();
+                self.host.drive(self.host.partition("busy").configure(replacing(config))).await.unwrap();
                 // A longer retention keeps what has expired and is still there.
                 let busy = self.model.topics.get_mut("busy").expect("it exists");
                 (busy.config, busy.expired_to) = (config, busy.log_start);

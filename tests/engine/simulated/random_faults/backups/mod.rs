@@ -86,7 +86,7 @@ impl<'a> World<'a> {
         for index in 0..zeros.len() {
             let compact = index == 1 && swarm.has(Kind::Compaction);
             let compress = index != 2 && swarm.has(Kind::Compression);
-            let settings = PartitionConfig { compact, compress, ..Default::default() };
+            let settings = PartitionConfig::default().with_compact(compact).with_compress(compress);
             shard.block_on(shard.log().start_create(&format!("p{index}"), settings)).expect("it is created");
         }
         World {

@@ -57,7 +57,7 @@ fn poll<F: Future + ?Sized>(future: Pin<&mut F>) -> Poll<F::Output> {
 fn settings(maintenance: Maintenance) -> PartitionConfig {
     let bytes_max = (maintenance == Maintenance::Retention).then_some(4000);
     let retention = Retention { bytes_max, age_max_ms: None };
-    PartitionConfig { compact: maintenance == Maintenance::Compaction, retention, ..Default::default() }
+    PartitionConfig::default().with_compact(maintenance == Maintenance::Compaction).with_retention(retention)
 }
 
 fn find_replica(shard: &mut OwnedShard, index: usize) -> Replica {
@@ -76,7 +76,7 @@ impl<'a> World<'a> {
         let plain = vec![Maintenance::None; 1 + (swarm.seed % 3) as usize];
         let create = |(index, maintenance): (usize, Maintenance)| {
             let compress = swarm.has(Kind::Compression) && index != 1;
-            let settings = PartitionConfig { compress, ..settings(maintenance) };
+            let settings = settings(maintenance).with_compress(compress);
             let creating = log.create_replica(&format!("r{index}"), settings, Some(0));
             let replica = shard.block_on(creating).expect("a replica is created");
             let reader = (replica.partition().read(ReadFrom::Earliest).skip_trimmed(), 0);
