@@ -33,6 +33,17 @@ pub(crate) struct Seen {
     pub failure: Option<StoreError>,
     /// The bytes that moved in attempts that failed.
     pub lost_bytes: u64,
+    /// The uploads that the peer has taken whole, and not confirmed. A proxy may still be passing them on.
+    pub buffered_uploads: u32,
+}
+
+/// Counts as one of the [buffered uploads](Seen::buffered_uploads) until it is dropped.
+pub(super) struct BufferedUpload(Progress);
+
+impl Drop for BufferedUpload {
+    fn drop(&mut self) {
+        self.0.update(&|seen| seen.buffered_uploads -= 1);
+    }
 }
 
 /// Collects the reports of some work. Clones share them.
@@ -67,6 +78,12 @@ impl Progress {
         self.update(&|seen| {
             (seen.bytes, seen.moved_at, seen.failure) = (seen.bytes + bytes, Some(now), None)
         });
+    }
+
+    /// Records that the peer has taken all of this work, which is one attempt to upload.
+    pub(super) fn buffered(&self) -> BufferedUpload {
+        self.update(&|seen| seen.buffered_uploads += 1);
+        BufferedUpload(self.clone())
     }
 
     /// Records that this work, which is one attempt, has failed.

@@ -11,6 +11,7 @@ mod config;
 mod stats;
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,7 @@ pub(crate) use self::stats::StatsRecorder;
 pub use self::stats::{OperationStats, StoreStats};
 use super::conditional::{PutOutcome, find_writer};
 use super::listing::list_of_pages;
+use super::progress::BufferedUpload;
 use super::{
     Created, Failure, Multipart, ObjectInfo, ObjectStore, Operation, Page, Progress, StoreError, StoreFuture,
 };
@@ -71,6 +73,30 @@ struct Request<'a> {
     /// The most bytes that one of its attempts has moved.
     farthest: u64,
     failures: u32,
+    /// The length of the object that it creates, or 0.
+    body_bytes: u64,
+    /// Set from when the peer has taken that body, for as long as the attempts only time out.
+    buffered: Option<BufferedUpload>,
+}
+
+impl Request<'_> {
+    /// Awaits the response to an attempt that reports to `progress`, and notes when its body is buffered.
+    async fn watch<T>(&mut self, progress: &Progress, response: StoreFuture<'_, T>) -> Result<T, StoreError> {
+        let mut response = pin!(progress.watch(response));
+        let result = poll_fn(|context| {
+            let polled = response.as_mut().poll(context);
+            if self.buffered.is_none()
+                && self.body_bytes >= BUFFERED_BYTES_MIN
+                && progress.seen().bytes >= self.body_bytes
+            {
+                self.buffered = Some(progress.buffered());
+            }
+            polled
+        });
+        let result = result.await;
+        self.buffered = None;
+        result
+    }
 }
 
 /// Awaits `work` until `limit`, which may move to a later time meanwhile.
@@ -137,6 +163,8 @@ impl RetryingStore {
             end: Instant::now() + deadline,
             farthest: 0,
             failures: 0,
+            body_bytes: 0,
+            buffered: None,
         }
     }
 
@@ -196,7 +224,7 @@ impl RetryingStore {
         let _permit = permit.expect("it is never closed");
         let (began, progress) = (Instant::now(), Progress::nested(Some(&self.progress)));
         let moved_at = || progress.seen().moved_at.unwrap_or(began);
-        let response = until(|| end().min(moved_at() + silence), progress.watch(response)).await;
+        let response = until(|| end().min(moved_at() + silence), request.watch(&progress, response)).await;
         let bytes = progress.seen().bytes;
         // Sending the same bytes again is no progress, or a store that drops each transfer would never fail.
         if bytes > request.farthest {
@@ -259,7 +287,7 @@ impl ObjectStore for RetryingStore {
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
         Box::pin(async move {
             let store = &*self.store;
-            let request = self.request(Operation::Create, name);
+            let request = Request { body_bytes: bytes.len() as u64, ..self.request(Operation::Create, name) };
             let created = self.retry(request, |is_first| {
                 let bytes = bytes.clone();
                 Box::pin(async move {

@@ -8,7 +8,7 @@
 //! as those of the last round did, and ends an object early if they do not.
 //!
 //! A process first uploads 128 KiB, and then as much at a time as the link carries in 2 s. That time grows to
-//! an eighth of the time that it has spent uploading, up to 30 s, and shrinks to fit the timeout of a close.
+//! an eighth of the time that it has spent uploading, up to 8 s, and shrinks to fit the timeout of a close.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -24,8 +24,9 @@ use crate::store::Progress;
 /// The rate that is assumed until one is measured: half of 1 Mbit/s.
 const FIRST_BYTES_PER_S: f64 = 65_536.0;
 const ROUND_TIME_MIN: Duration = Duration::from_secs(2);
-/// A round is limited because commands wait for its end.
-const ROUND_TIME_MAX: Duration = Duration::from_secs(30);
+/// A round stays below a request's default timeout, because a proxy may buffer all of it and so hide its
+/// progress. Commands also wait for its end.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(8);
 /// A round that an exit cuts off wastes at most an eighth of the upload time. So do the commits.
 const WASTE_ONE_IN: u32 = 8;
 /// Below this, the requests of a round would cost more than its records.
@@ -153,6 +154,6 @@ mod tests {
         for (at, size) in sizes.iter().enumerate() {
             assert!(*size <= (sizes[..at].iter().sum::<u64>() / 7).max(250_000), "{at}: {sizes:?}");
         }
-        assert!((3_500_000..3_750_000).contains(&sizes[59]), "{sizes:?}");
+        assert!((950_000..1_000_000).contains(&sizes[59]), "{sizes:?}");
     }
 }

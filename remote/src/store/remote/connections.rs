@@ -83,18 +83,20 @@ impl Lane {
         if bytes < WATCHED_BYTES_MIN {
             return response.await;
         }
+        let mut reported = 0;
         loop {
             if let Ok(response) = timeout(CHECK_EVERY, &mut response).await {
                 return response;
             }
             let Some(now) = self.sent() else { continue };
-            let moved = match before.replace(now.acknowledged) {
-                Some(before) => now.acknowledged.saturating_sub(before),
-                // The count includes earlier requests, so the first one says nothing by itself.
-                None if now.is_drained => bytes,
-                None => 0,
-            };
+            // The count includes earlier requests, so the first one says nothing by itself.
+            let earlier = before.replace(now.acknowledged).unwrap_or(now.acknowledged);
+            let mut moved = now.acknowledged.saturating_sub(earlier);
+            if now.is_drained {
+                moved = moved.max(bytes.saturating_sub(reported));
+            }
             if moved > 0 {
+                reported += moved;
                 report_progress(moved);
             }
         }

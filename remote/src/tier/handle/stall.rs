@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
 use crate::tier::status::Shared;
 
-/// The caller gives up when no byte has moved for this long.
+/// The caller gives up when no byte has moved for this long, unless a proxy may be passing an upload on.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -23,6 +23,11 @@ pub(super) async fn stalled(store: &dyn ObjectStore, shared: &Shared) -> StoreEr
     loop {
         sleep(CHECK_EVERY).await;
         let seen = progress.seen();
+        if seen.buffered_uploads > 0 {
+            // Only a response shows whether those bytes move, so the request's own deadline decides. A probe
+            // would wait behind them.
+            continue;
+        }
         if seen.moved_at.map_or(began, |at| at.max(began)).elapsed() >= SILENCE_MAX {
             let reason = with_cause(&format!("no byte has moved for {} s", SILENCE_MAX.as_secs()), shared);
             let silent =
@@ -67,6 +72,54 @@ mod tests {
             }
             let Some(failure) = self.1 else { return std::future::pending().await };
             Err(it.error(failure))
+        }
+    }
+
+    /// Takes this much of each upload at once. It then responds after that time, with this failure if any.
+    struct Proxy(usize, Duration, Option<Failure>);
+
+    impl Hook for Proxy {
+        async fn handle<T: Any + Send>(
+            &self,
+            it: Request<'_>,
+            send: StoreFuture<'_, T>,
+        ) -> Result<T, StoreError> {
+            if let Some(body) = it.body.as_ref() {
+                report_progress(body.len().min(self.0) as u64);
+            } else if let Some(failure) = self.2 {
+                return Err(it.error(failure));
+            } else if it.operation == Operation::Info {
+                return send.await;
+            }
+            sleep(self.1).await;
+            if let Some(failure) = self.2 { Err(it.error(failure)) } else { send.await }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_request_decides_once_a_proxy_has_taken_a_whole_upload() {
+        const BYTES: usize = 1 << 20;
+        let after = Duration::from_secs;
+        for (proxy, want) in [
+            (Proxy(BYTES, after(16), None), (26, "uploaded")),
+            // Attempts of 10, 20, 40 and 80 s begin within the deadline.
+            (Proxy(BYTES, after(1000), None), (150, "the request has failed")),
+            (Proxy(BYTES / 2, after(1000), None), (10, "stalled")),
+            (Proxy(BYTES, after(3), Some(Failure::Unreachable)), (3, "stalled")),
+        ] {
+            let store = Hooked::new(std::sync::Arc::new(Memory::default()), proxy);
+            let store = RetryingStore::new(store, RetryConfig::default()).unwrap();
+            let shared = Shared::new("memory:", None, None);
+            let began = Instant::now();
+            let outcome = tokio::select! {
+                biased;
+                _ = stalled(&store, &shared) => "stalled",
+                created = shared.pace.progress.watch(store.create("a", vec![0; BYTES].into())) => {
+                    if created.is_ok() { "uploaded" } else { "the request has failed" }
+                }
+            };
+            assert_eq!((began.elapsed().as_secs(), outcome), want);
+            assert_eq!(shared.pace.progress.seen().buffered_uploads, 0);
         }
     }
 
