@@ -34,6 +34,7 @@ cfg_select! {
         mod buffer;
         mod byte_lock;
         pub mod cgroup;
+        pub mod child;
         mod clock;
         mod copied;
         mod data_dir;

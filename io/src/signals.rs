@@ -3,9 +3,6 @@
 //! The kernel delivers a process's signal to any thread that does not block it. A host program that waits
 //! with `sigwait` or `signalfd` would be killed if the signal reached one of the library's threads instead.
 
-use std::os::unix::process::CommandExt;
-use std::process::Command;
-
 use libc::{SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGPROF, SIGSEGV, SIGSYS, SIGTRAP, c_int, sigset_t};
 
 /// Crash reporters and profilers need these on the thread that caused them.
@@ -14,6 +11,15 @@ const NEVER_BLOCKED: [c_int; 8] = [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGPROF, SIG
 fn empty_set() -> sigset_t {
     // SAFETY: on Linux the empty set is all zeros.
     unsafe { std::mem::zeroed() }
+}
+
+pub(crate) fn set_of(signals: &[c_int]) -> sigset_t {
+    let mut set = empty_set();
+    for signal in signals {
+        // SAFETY: the set is valid. The call fails only for an unknown signal.
+        unsafe { libc::sigaddset(&raw mut set, *signal) };
+    }
+    set
 }
 
 /// Returns the thread's previous mask.
@@ -47,16 +53,6 @@ pub fn blocked<T>(spawn: impl FnOnce() -> T) -> T {
     spawn()
 }
 
-/// Makes `command` start with no signal blocked. It would otherwise inherit the spawning thread's mask.
-pub fn unblock_in_child(command: &mut Command) -> &mut Command {
-    let unblock = || {
-        change_mask(libc::SIG_SETMASK, &empty_set());
-        Ok(())
-    };
-    // SAFETY: `pthread_sigmask` is async-signal-safe.
-    unsafe { command.pre_exec(unblock) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,13 +63,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_thread_blocks_signals_but_neither_its_creator_nor_its_programs_do() {
+    fn a_new_thread_blocks_signals_but_its_creator_does_not() {
         let work = || {
             assert!(is_blocked(libc::SIGTERM) && is_blocked(libc::SIGRTMAX()) && !is_blocked(SIGSEGV));
-            unblock_in_child(Command::new("cat").arg("/proc/self/status")).output().unwrap().stdout
         };
-        let status = blocked(|| std::thread::spawn(work)).join().unwrap();
-        assert!(String::from_utf8(status).unwrap().contains("SigBlk:\t0000000000000000\n"));
+        blocked(|| std::thread::spawn(work)).join().unwrap();
         assert!(!is_blocked(libc::SIGTERM));
     }
 }

@@ -1,11 +1,11 @@
 //! Runs the programs that supply credentials, such as a `credential_process` or the Azure CLI.
 
 use std::collections::HashMap;
-use std::io::{self, Read};
-use std::process::{Child, Command, Stdio};
+use std::io::{self, PipeReader, Read};
 use std::time::Duration;
 
 use reqsign_core::{CommandExecute, CommandOutput, Error};
+use thalweg_io::child::{Child, Exit};
 use thalweg_io::signals;
 use tokio::sync::oneshot;
 
@@ -23,36 +23,25 @@ impl std::fmt::Debug for Commands {
     }
 }
 
-/// Kills the program if the caller stops waiting for it.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 impl Commands {
+    /// The program is killed if the caller stops waiting for it.
     async fn run(&self, program: &str, arguments: &[&str]) -> io::Result<CommandOutput> {
-        let mut command = Command::new(program);
-        command.args(arguments).env_clear().envs(&self.0);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut running = Running(signals::unblock_in_child(&mut command).spawn()?);
-        let (stdout, stderr) =
-            tokio::try_join!(read(running.0.stdout.take()), read(running.0.stderr.take()))?;
-        loop {
-            if let Some(status) = running.0.try_wait()? {
-                return Ok(CommandOutput { status: status.code().unwrap_or(-1), stdout, stderr });
+        let (mut child, stdout, stderr) = Child::spawn(program, arguments, &self.0)?;
+        let (stdout, stderr) = tokio::try_join!(read(stdout), read(stderr))?;
+        let status = loop {
+            match child.try_wait() {
+                Some(Exit::Status(status)) => break status.code().unwrap_or(-1),
+                // The output has to decide. Without any, the caller reports the standard error.
+                Some(Exit::Unknown) => break if stdout.is_empty() { -1 } else { 0 },
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        };
+        Ok(CommandOutput { status, stdout, stderr })
     }
 }
 
 /// Reads on a plain thread: a runtime waits for its blocking tasks at shutdown, and the program may hang.
-async fn read(pipe: Option<impl Read + Send + 'static>) -> io::Result<Vec<u8>> {
-    let pipe = pipe.expect("both output streams are piped");
+async fn read(pipe: PipeReader) -> io::Result<Vec<u8>> {
     let (sender, receiver) = oneshot::channel();
     let read = move || {
         let mut bytes = Vec::new();
@@ -70,5 +59,31 @@ impl CommandExecute for Commands {
     ) -> reqsign_core::Result<CommandOutput> {
         let output = self.run(program, arguments).await;
         output.map_err(|error| Error::config_invalid(format!("cannot run {program}: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    const IS_IGNORING: &str = "THALWEG_TEST_IGNORES_SIGCHLD";
+
+    /// It runs again in a process of its own, because ignoring the signal would disturb other tests.
+    #[tokio::test]
+    async fn the_output_decides_in_a_host_that_ignores_sigchld() {
+        let is_ignoring = std::env::var_os(IS_IGNORING).is_some();
+        let commands = Commands(HashMap::new());
+        let output = commands.run("/bin/sh", &["-c", "/bin/echo keys"]).await.unwrap();
+        assert_eq!((output.status, &*output.stdout), (0, &b"keys\n"[..]));
+        let output = commands.run("/bin/sh", &["-c", "echo expired >&2; exit 3"]).await.unwrap();
+        assert_eq!((output.status, &*output.stderr), (if is_ignoring { -1 } else { 3 }, &b"expired\n"[..]));
+        if !is_ignoring {
+            let mut again = Command::new("env");
+            again.arg("--ignore-signal=CHLD").arg(std::env::current_exe().unwrap()).env(IS_IGNORING, "1");
+            let output = again.arg("the_output_decides_in_a_host_that_ignores_sigchld").output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
     }
 }
