@@ -30,9 +30,10 @@ pub const SOCKET_FILE: &str = "SOCKET";
 const FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLOCK);
 const BACKLOG: i32 = 4096;
 
-/// A short path for an open file, however long its real one is.
+/// A short path for an open file, however long its real one is. `/proc/self/fd` is empty once the process's
+/// first thread has exited.
 fn path_of(fd: BorrowedFd<'_>) -> PathBuf {
-    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
+    format!("/proc/thread-self/fd/{}", fd.as_raw_fd()).into()
 }
 
 fn new_socket() -> io::Result<CloseOnFork<OwnedFd>> {

@@ -126,7 +126,8 @@ fn is_direct(file: BorrowedFd<'_>, stat: &Stat) -> bool {
 fn has_cached_writes(file: BorrowedFd<'_>, stat: &Stat) -> bool {
     const JOURNAL_DATA_OR_ENCRYPTED: u32 = 0x4000 | 0x800;
     let device = format!("{}:{}", rustix::fs::major(stat.st_dev), rustix::fs::minor(stat.st_dev));
-    let mounts = Mount::parse_all(&std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let mounts =
+        Mount::parse_all(&std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default());
     mounts.iter().any(|mount| mount.device == device && mount.has("data=journal"))
         || rustix::fs::ioctl_getflags(file).is_ok_and(|flags| flags.bits() & JOURNAL_DATA_OR_ENCRYPTED != 0)
 }

@@ -25,7 +25,7 @@ impl Connection {
     /// Finds the open connection with these addresses. It takes a system call for each open descriptor.
     #[must_use]
     pub fn find(local: SocketAddr, peer: SocketAddr) -> Option<Connection> {
-        let entries = std::fs::read_dir("/proc/self/fd").ok()?.flatten();
+        let entries = std::fs::read_dir("/proc/thread-self/fd").ok()?.flatten();
         let fds = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         fds.map(|fd| Connection { fd, local, peer }).find(Connection::is_open)
     }

@@ -24,7 +24,8 @@ mod warnings;
 
 use pyo3::prelude::*;
 
-#[pymodule]
+// An appender relies on the GIL to keep its callers apart.
+#[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add("EXIT_SECONDS", thalweg::internal::EXIT_TIMEOUT.as_secs_f64())?;

@@ -45,8 +45,10 @@ pub(crate) fn open_reader(
     ends_with_writer: bool,
 ) -> PyResult<Operation> {
     let (from, until) = (read_from(start)?, until.map(read_from).transpose()?);
-    // The program may change its working directory before a later scan.
-    let directory = std::path::absolute(&directory).unwrap_or(directory);
+    // The program may change its working directory before a later scan. A store's URL stays as it is, so that
+    // the error can explain it.
+    let is_url = directory.to_string_lossy().contains("://");
+    let directory = if is_url { directory } else { std::path::absolute(&directory).unwrap_or(directory) };
     let open = move || {
         let reader = match ends_with_writer {
             true => SharedReader::attach(&directory, &name, from),

@@ -27,6 +27,10 @@ WRITERS = r"""if True:
 
 
 class Faults(Case):
+    def test_the_url_of_a_store_is_not_taken_for_a_path(self):
+        with self.assertRaisesRegex(Exception, "this is a store's URL"):
+            thalweg.open_reader("s3://bucket/log", "events")
+
     def test_a_read_only_log_serves_the_shard_that_is_intact(self):
         with thalweg.open(self.data, small=True, settings={"shards": 2}) as log:
             for name in ["saved", "lost"]:

@@ -167,7 +167,7 @@ pub(super) async fn direct_io_works(root: BorrowedFd<'_>) -> io::Result<()> {
     reserve_stdio();
     let unnamed = rustix::fs::openat(root, ".", flags, FILE_MODE)?;
     rustix::io::pwrite(&unnamed, &[0; BLOCK], 0)?;
-    let path = format!("/proc/self/fd/{}", unnamed.as_raw_fd());
+    let path = format!("/proc/thread-self/fd/{}", unnamed.as_raw_fd());
     let file = File::open(Path::new(&path), OpenMode::Read, true).await?;
     // Test a read, because other code in this executor may already have opened an empty file.
     let read = file.read(0, &mut AlignedBuf::zeroed(BLOCK)).await;

@@ -21,7 +21,7 @@ pub struct Interest {
 
 pub(super) fn announce(ring: &File, key: u32) -> io::Result<Interest> {
     // The lock belongs to the open file, which a process's readers share.
-    let file = above_stdio(|| File::open(format!("/proc/self/fd/{}", ring.as_raw_fd())))?;
+    let file = above_stdio(|| File::open(format!("/proc/thread-self/fd/{}", ring.as_raw_fd())))?;
     try_lock(&file, Kind::Shared, key.into()..u64::from(key) + 1)?;
     Ok(Interest { _file: file })
 }

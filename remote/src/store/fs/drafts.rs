@@ -16,6 +16,9 @@ use thalweg_io::descriptors::reserve_stdio;
 use super::access::Access;
 use super::folders::FolderChain;
 
+const NO_EXCLUSIVE_CREATE: &str = "this file system cannot hold a store, because it has neither hard links \
+    nor a rename that refuses to replace a file. If it is a mounted bucket, use the bucket's own URL";
+
 /// The directory's name. No object's name begins with a dot.
 pub(super) const FOLDER: &str = ".drafts";
 
@@ -63,7 +66,13 @@ impl<'a> Draft<'a> {
         let named = match moved {
             // NFS and some other file systems lack `RENAME_NOREPLACE`. A link never replaces either.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
-                linkat(self.drafts, &self.name, way.last(), name, AtFlags::empty())
+                match linkat(self.drafts, &self.name, way.last(), name, AtFlags::empty()) {
+                    Err(error @ (Errno::PERM | Errno::NOSYS | Errno::NOTSUP)) => {
+                        let reason = format!("{NO_EXCLUSIVE_CREATE} ({error})");
+                        return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+                    }
+                    linked => linked,
+                }
             }
             moved => moved,
         };

@@ -17,8 +17,8 @@ use super::profiles::{Paths, Profile};
 const ROLES_MAX: u32 = 16;
 /// The session name of an assumed role, unless one is configured.
 const SESSION_NAME: &str = "thalweg";
-/// The names of the id, the secret and the session token in a profile.
-const PROFILE_KEYS: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+/// The names of the id and the secret in a profile.
+const PROFILE_KEYS: [&str; 2] = ["aws_access_key_id", "aws_secret_access_key"];
 
 type Selected = Result<Option<Source<aws::Credential>>, String>;
 
@@ -60,8 +60,9 @@ impl Selector<'_> {
     }
 
     fn environment_keys(&self) -> Selected {
-        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-        let keys = keys("the environment", names, |name| self.env.get(name))?;
+        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+        let token = self.env.any(&["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"]);
+        let keys = keys("the environment", names, |name| self.env.get(name), token)?;
         Ok(keys.map(|keys| Source::new("the environment", static_provider(&keys))))
     }
 
@@ -100,7 +101,7 @@ impl Selector<'_> {
                 format!("credential_process of {name}"),
                 Process::new("/bin/sh", &["-c", command]),
             ))),
-            None => Ok(keys(&name, PROFILE_KEYS, |key| profile.get(key))?.map(|_| {
+            None => Ok(profile_keys(&name, profile)?.map(|_| {
                 Source::of_file(&name, ProfileKeys { paths: profile.paths(), name: profile.name.to_owned() })
             })),
         }
@@ -146,15 +147,25 @@ impl Selector<'_> {
     }
 }
 
-/// Static keys, under the names of the id, the secret and the session token.
+/// A token is valid only with its own keys, so the other file's token is ignored.
+fn profile_keys(place: &str, profile: Profile<'_>) -> Result<Option<aws::Credential>, String> {
+    let [key_id, _] = PROFILE_KEYS;
+    let token_names = ["aws_session_token", "aws_security_token"];
+    let token = token_names.into_iter().find_map(|name| profile.get_beside(name, key_id));
+    keys(place, PROFILE_KEYS, |key| profile.get(key), token)
+}
+
+/// Static keys, under the names of the id and the secret.
 fn keys<'a>(
     place: &str,
-    names: [&str; 3],
+    names: [&str; 2],
     get: impl Fn(&str) -> Option<&'a str>,
+    token: Option<&str>,
 ) -> Result<Option<aws::Credential>, String> {
     match names.map(|name| get(name).map(str::to_owned)) {
-        [None, None, _] => Ok(None),
-        [Some(access_key_id), Some(secret_access_key), session_token] => {
+        [None, None] => Ok(None),
+        [Some(access_key_id), Some(secret_access_key)] => {
+            let session_token = token.map(str::to_owned);
             Ok(Some(aws::Credential { access_key_id, secret_access_key, session_token, expires_in: None }))
         }
         _ => Err(format!("{place} has only one of {} and {}: set both", names[0], names[1])),
@@ -184,7 +195,7 @@ impl ProvideCredential for ProfileKeys {
         let read = tokio::task::spawn_blocking(|| paths.read()).await;
         let profiles =
             read.map_err(|error| Error::unexpected(error.to_string()))?.map_err(Error::config_invalid)?;
-        keys("it", PROFILE_KEYS, |key| profiles.profile(&self.name).get(key)).map_err(Error::config_invalid)
+        profile_keys("it", profiles.profile(&self.name)).map_err(Error::config_invalid)
     }
 }
 

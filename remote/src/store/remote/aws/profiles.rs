@@ -132,6 +132,12 @@ impl<'a> Profile<'a> {
             .filter(|value| !value.is_empty())
     }
 
+    /// The value of `key` in the section that has the value of `other`.
+    pub(super) fn get_beside(self, key: &str, other: &str) -> Option<&'a str> {
+        let section = self.sections().find(|section| section.contains_key(other))?;
+        section.get(key)?.trim_start().lines().next()
+    }
+
     /// Whether the `credentials` file has this key.
     pub(super) fn is_in_credentials_file(self, key: &str) -> bool {
         self.files.credentials.get(self.name).is_some_and(|section| section.contains_key(key))
@@ -171,6 +177,14 @@ mod tests {
         ] {
             assert_eq!(Profiles::of_config(text).profile(name).get("key"), Some("a#b;c"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_token_is_not_taken_from_another_file_than_its_keys() {
+        let mut profiles = Profiles::of_config("[default]\nid = old\ntoken = stale");
+        assert_eq!(profiles.profile("default").get_beside("token", "id"), Some("stale"));
+        profiles.credentials = parse("[default]\nid = new").unwrap();
+        assert_eq!(profiles.profile("default").get_beside("token", "id"), None);
     }
 
     #[test]

@@ -30,7 +30,10 @@ pub(crate) async fn within<T>(
     requests: impl Future<Output = Result<T, TierError>>,
 ) -> Result<T, TierError> {
     timeout(wait, requests).await.unwrap_or_else(|_| {
-        let reason = format!("the store did not respond within {} s", OPENING_WAIT_MAX.as_secs());
+        let reason = format!(
+            "the store is slow or out of reach: the requests of an opening have taken more than {} s in all",
+            OPENING_WAIT_MAX.as_secs()
+        );
         Err(StoreError::new(store.url(), Operation::List, VERSIONS, Failure::Unreachable, &reason).into())
     })
 }
