@@ -10,8 +10,8 @@ use thalweg_io::staging::{device_and_inode, inode_and_birth};
 
 /// The file's name.
 pub const STORE_NAME: &str = "STORE";
-/// The folder whose inode tells a directory from its copies. The directory's own inode cannot, because the
-/// roots of two volumes share one. Nor can a file's, which `cp -al` links.
+/// The folder that tells a directory from its copies. The directory itself cannot, because the roots of two
+/// volumes share an inode. Nor can a file, which `cp -al` links.
 const ANCHOR: &str = "shard-0";
 
 /// A data directory's relation to its store, as far as that is known without a request.
@@ -34,11 +34,15 @@ pub struct StoreRecord {
     pub role: StoreRole,
 }
 
-/// A birth time counts only if both sides have one, because a mount or a kernel may not report it.
+/// Where both sides have a birth time, it alone decides: an overlay numbers its folders at each mount. A
+/// mount or a kernel may report none.
 fn is_same_folder(recorded: &str, (inode, born_ns): (u64, Option<u128>)) -> bool {
     let mut fields = recorded.split(' ');
-    fields.next() == Some(&inode.to_string())
-        && fields.next().zip(born_ns).is_none_or(|(recorded, born_ns)| recorded == born_ns.to_string())
+    let recorded_inode = fields.next();
+    match (fields.next(), born_ns) {
+        (Some(recorded_ns), Some(born_ns)) => recorded_ns == born_ns.to_string(),
+        _ => recorded_inode == Some(&inode.to_string()),
+    }
 }
 
 /// Release 0.2.0 let a directory replace its original at the recorded path. That is safe if the store is a
@@ -92,7 +96,7 @@ impl StoreRecord {
         small_file::replace(data_dir, STORE_NAME, text.as_bytes())
     }
 
-    /// Why the directory's tiered partitions take no appends. None for the owner.
+    /// Why the directory's tiered partitions take no changes. None for the owner.
     #[must_use]
     pub fn refusal(&self) -> Option<Arc<str>> {
         let cause = match self.role {
@@ -135,10 +139,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_told_by_its_inode_and_by_its_birth_time_where_there_is_one() {
+    fn a_folder_is_told_by_its_birth_time_or_else_by_its_inode() {
         assert!(is_same_folder("12 34", (12, Some(34))));
         assert!(!is_same_folder("12 34", (12, Some(35))), "the same inode on another volume");
-        assert!(!is_same_folder("12 34", (13, Some(34))));
+        assert!(is_same_folder("12 34", (13, Some(34))), "an overlay that was mounted again");
         assert!(is_same_folder("12 34", (12, None)) && is_same_folder("12", (12, Some(34))));
         assert!(!is_same_folder("12", (13, None)) && !is_same_folder("", (12, None)));
     }
