@@ -51,8 +51,8 @@ REMOTE_LAYERS = [  # and for remote/src
     "names", "tls", "store", "leases", "tier", "opening", "archive", "tiered", "wal", "subscriptions", "modes", "internal",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
-    "config", "error", "panics", "lifetime", "roles", "commands", "claim", "starts", "manifest", "restored",
-    "owner", "names", "state", "cursors", "read", "ranges", "read_only", "health", "pace", "status", "committer",
+    "config", "error", "panics", "lifetime", "roles", "commands", "requests", "claim", "starts", "manifest",
+    "restored", "owner", "names", "state", "cursors", "read", "ranges", "read_only", "health", "pace", "status", "committer",
     "context", "follow", "upload", "maintenance", "recovery", "handle",
 ]
 CLI_LAYERS = [  # and for cli/src, below main.rs

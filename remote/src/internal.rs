@@ -84,9 +84,7 @@ pub mod tls {
 }
 
 pub mod tiered {
-    pub use crate::tiered::{
-        Attachment, MANIFEST_COPY, RECOVERY_NAME, absolute_url, has_given_up, record_store,
-    };
+    pub use crate::tiered::{Attachment, MANIFEST_COPY, RECOVERY_NAME, absolute_url, has_given_up};
 }
 
 pub mod tier {

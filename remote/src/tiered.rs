@@ -1,31 +1,41 @@
 //! Opens a log together with its object store, and records that store in the data directory.
 
 mod attachment;
+mod closing;
+mod files;
 mod give_up;
+mod state;
 mod takeover;
 
 use std::path::{Path, PathBuf};
 
 use thalweg::config::Access;
-use thalweg::internal::{
-    LogExt, STORE_NAME, StoreRecord, StoreRole, is_shared_handle, open_shared, store_url,
-};
+use thalweg::internal::{LogExt, is_shared_handle, open_shared};
 use thalweg::{Config, Engine, Log};
 use thalweg_io::small_file;
 
+pub use self::attachment::Attachment;
+use self::attachment::is_old_backup;
+pub use self::files::RECOVERY_NAME;
+use self::give_up::go_local;
 pub use self::give_up::{give_up, has_given_up};
-pub use self::takeover::{RECOVERY_NAME, open_or_recover, take_over};
+use self::state::{Recorded, State};
+pub use self::takeover::{open_or_recover, take_over, take_over_accepting_loss};
 use crate::opening::failed_at;
 pub use crate::opening::{OpenError, absolute_url};
 use crate::redact;
-use crate::tier::TierConfig;
-pub use crate::tier::handle::Attachment;
+use crate::tier::handle::embedded_status;
 pub use crate::tier::manifest::local_copy::MANIFEST_COPY;
+use crate::tier::{TierConfig, TierStatus};
 
 /// A broker's directory has this partition.
 const BROKER_METADATA: &str = "broker/metadata";
 /// A cluster's node has this file, and may lack that partition.
 const NODE_IDENTITY: &str = "cluster.json";
+const OLD_BACKUP: &str = "this data directory comes from a backup of a release before 0.3.0, which does not \
+    record its object store. That store may have later records. Open the log with the store's URL, and call \
+    `take_over` or `give_up` (in Python and C: `take_over_store`, `give_up_store`)";
+
 /// Opens a log whose `tiered` partitions continue in an object store. It needs no async runtime.
 ///
 /// ```
@@ -73,8 +83,9 @@ const NODE_IDENTITY: &str = "cluster.json";
 /// # The directory and its store
 /// The directory and its backups record the URL. A directory owns the store if it is the very directory that
 /// last wrote there, and is not older than the store. Any other directory opens too, and reads. It changes
-/// nothing in the store, keeps its tiered records on disk, and refuses appends to tiered partitions with
-/// [`NotOwner`](thalweg::AppendError::NotOwner) until the program calls [`take_over`] or [`give_up`].
+/// nothing in the store, and keeps its tiered records on disk. It refuses to append to a tiered partition,
+/// and to create, configure, trim or delete one, with [`NotOwner`](thalweg::AppendError::NotOwner), until
+/// the program calls [`take_over`] or [`give_up`].
 ///
 /// | Case | What happens |
 /// |---|---|
@@ -118,9 +129,17 @@ fn share_or_open(
     open_shared(config, Some(attachment.url.clone()), move |config| open(&attachment, config))
 }
 
-/// Fails in a guest, which has no tier.
-fn check_not_guest(log: &Log) -> Result<(), OpenError> {
-    (!log.is_guest()).ok_or(OpenError::Refused("only the owner of a shared log can change its object store"))
+/// Whether the directory owns its store, the upload backlog, the counters and the last error of a log that
+/// was [opened](crate::open) with a store. None if it has no store, or is closed. It sends no request, and
+/// the backlog is up to 2 s old. A directory that was not the owner at its opening has no counters.
+#[must_use]
+pub fn status(log: &Log) -> Option<TierStatus> {
+    let status = match embedded_status(log) {
+        Some(status) => status,
+        None => TierStatus { store: Attachment::of(log)?.store.url().to_owned(), ..Default::default() },
+    };
+    let Some(reason) = log.tiered_refusal() else { return Some(TierStatus { is_owner: true, ..status }) };
+    Some(TierStatus { is_owner: false, fenced: true, last_failure: Some(reason.to_string()), ..status })
 }
 
 /// As [`open_with`], for an engine that is open for writing already.
@@ -135,16 +154,20 @@ pub fn attach(engine: &mut Engine, url: &str, tier: TierConfig) -> Result<(), Op
 }
 
 /// As [`attach`], with the store that the data directory has recorded. Returns false if it has none, is
-/// open read-only, or is a broker's.
+/// open read-only, or is a broker's. A backup from before 0.3.0 records no store, so its tiered partitions
+/// then refuse changes.
 ///
 /// # Errors
 /// [`OpenError`].
 pub fn attach_recorded(engine: &mut Engine, tier: TierConfig) -> Result<bool, OpenError> {
     let Ok(data_dir) = &data_dir(engine) else { return Ok(false) };
-    let Some(url) = store_url(data_dir).map_err(failed_at(data_dir.join(STORE_NAME)))? else {
-        return Ok(false);
-    };
-    attach(engine, &url, tier).map(|()| true)
+    match Recorded::read(data_dir)? {
+        Recorded { state: State::GivenUp, url } => go_local(engine, data_dir, &url.unwrap_or_default())?,
+        Recorded { url: Some(url), .. } => return attach(engine, &url, tier).map(|()| true),
+        _ if is_old_backup(engine, data_dir) => engine.refuse_tiered_changes(Some(OLD_BACKUP.into())),
+        _ => {}
+    }
+    Ok(false)
 }
 
 fn check_recordable(url: &str) -> Result<(), OpenError> {
@@ -163,14 +186,4 @@ fn data_dir(engine: &Engine) -> Result<PathBuf, OpenError> {
         return Err(OpenError::Refused("the data directory is a broker's: give the broker a store.url"));
     }
     writable.ok_or(OpenError::Refused("only a data directory that is open for writing can use a store"))
-}
-
-/// Records that this very data directory owns the store at `url`, to which it has just committed.
-///
-/// # Errors
-/// [`OpenError`].
-pub fn record_store(data_dir: &Path, url: &str) -> Result<(), OpenError> {
-    check_recordable(url)?;
-    let record = StoreRecord { url: url.to_owned(), role: StoreRole::Owner };
-    record.write(data_dir).map_err(failed_at(data_dir.join(STORE_NAME)))
 }

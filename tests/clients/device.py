@@ -190,8 +190,10 @@ def a_copy_only_reads_until_it_gives_the_store_up(device):
         raises(InvalidError, "no object store", copy.upload)
 
     shutil.copytree(device.folder / "renamed", device.folder / "trimmed")
-    with suppress(NotOwnerError), device.open("trimmed") as copy:
-        copy.partition("events").trim(len(OLD))
+    with device.open("trimmed") as copy:
+        raises(NotOwnerError, "take_over", copy.partition("events").trim, len(OLD))
+        raises(NotOwnerError, "take_over", copy.partition("events").configure, {"compact": True})
+        raises(NotOwnerError, "take_over", copy.delete, "events")
     assert device.files() == files, "a copy has changed the store"
     with device.open("renamed", store=None) as original:
         original.partition("events").append("new")
@@ -221,7 +223,7 @@ def a_device_takes_its_store_back_and_learns_what_is_lost(device):
     (events := log.partition("events", create=True)).append("uploaded")
     log.upload()
     events.append("on disk", "only")
-    with device.open("other", recover=True) as other:
+    with device.open("other", recover=True, settings={"tier.recovery_wait_ms": 0}) as other:
         assert other.partition("events").append("other") == 1
     raises(NotOwnerError, "take_over", log.upload)
     check_not_the_owner(log)
@@ -230,12 +232,31 @@ def a_device_takes_its_store_back_and_learns_what_is_lost(device):
     with device.open() as log:
         check_not_the_owner(log)
         assert values(log.partition("events").read()) == [b"uploaded", b"on disk", b"only"]
-        assert asyncio.run(log.take_over_store_async()) == [thalweg.LostRange("events", 1, 3)]
+        raises(NotOwnerError, 'offsets 1..3 of "events".*accept_loss', log.take_over_store)
+        lost = asyncio.run(log.take_over_store_async(accept_loss=True))
+        assert lost == [thalweg.LostRange("events", 1, 3)]
         assert log.partition("events").append("back") == 2
         assert values(log.partition("events").read()) == [b"uploaded", b"other", b"back"]
     assert device.uploaded() == [b"uploaded", b"other", b"back"]
     with device.open("other") as other:
         check_not_the_owner(other)
+
+
+def a_rolling_deploy_keeps_every_acknowledged_record(device):
+    def serve():
+        with suppress(NotOwnerError):
+            while True:
+                offsets.append(events.append("order"))
+
+    old, offsets = device.open("old", settings={"tier.upload_age_max_ms": 200}), []
+    events = old.partition("events", create=True)
+    (worker := threading.Thread(target=serve)).start()
+    soon("some appends", lambda: len(offsets) > 20)
+    with unittest.TestCase().assertLogs("thalweg") as logged, device.open("new", recover=True) as new:
+        worker.join()
+        assert new.partition("events").append("next") == len(offsets)
+        soon("the notice", lambda: any("tier.recovery_wait_ms" in line for line in logged.output))
+    old.close()
 
 
 def a_new_disk_resumes_the_whole_log_with_other_shards(device):
@@ -342,6 +363,7 @@ ON_BOTH = [
     a_copy_only_reads_until_it_gives_the_store_up,
     a_restored_backup_continues_after_the_records_of_its_store,
     a_device_takes_its_store_back_and_learns_what_is_lost,
+    a_rolling_deploy_keeps_every_acknowledged_record,
     a_new_disk_resumes_the_whole_log_with_other_shards,
     a_close_uploads_every_acknowledged_record,
     the_commands_rehearse_and_recover,

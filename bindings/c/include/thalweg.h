@@ -474,7 +474,8 @@ ThalwegStatus thalweg_open(const char *directory, uint32_t flags, ThalwegLog **l
 // `store=URL` gives the log an object store or a directory to upload to, with settings such as
 // `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers. With
 // `recover=true`, an empty directory resumes the log that is in the store, and takes the store over. It
-// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. Any other directory opens as usual.
+// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. If the store's owner has not closed its
+// log, the call waits for it, by default for two minutes. Any other directory opens as usual.
 //
 // # Safety
 // `directory` and `settings` are C strings.
@@ -823,13 +824,21 @@ ThalwegStatus thalweg_maintain_store(const ThalwegLog *log);
 ThalwegStatus thalweg_store_status(const ThalwegLog *log, ThalwegTextCallback callback, void *context);
 
 // Makes this directory the owner of its store, and waits for that. The previous owner can no longer upload.
-// Where the disk and the store differ, the store's records stay, and `callback` gets each range that is
-// lost. Open the partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
+// The store decides the partitions, their settings and their starts, and the directory adds the records
+// after the store's end. If that would drop records which only the disk has, it returns
+// `THALWEG_STATUS_NOT_OWNER`, and the message names them. `callback` gets each range that is lost. Open the
+// partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
 ThalwegStatus thalweg_take_over_store(const ThalwegLog *log, ThalwegLossCallback callback, void *context);
 
+// As `thalweg_take_over_store`, but it drops the records that only the disk has, and that the store's
+// replace. `callback` gets those too.
+ThalwegStatus thalweg_take_over_store_accepting_loss(const ThalwegLog *log,
+                                                     ThalwegLossCallback callback,
+                                                     void *context);
+
 // Goes on without the store, and sends it no request. `callback` gets each range that is only in the store.
-// The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
-// this store, and one with another URL makes the partitions tiered again.
+// The partitions become local, with their `store_retention` as their `retention`. This is final: later
+// openings ignore this store. One with the URL of an empty store makes the partitions tiered again.
 ThalwegStatus thalweg_give_up_store(const ThalwegLog *log, ThalwegLossCallback callback, void *context);
 
 // Gets which of the partition's records are on disk, and which in the store.

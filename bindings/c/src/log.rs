@@ -35,7 +35,8 @@ pub unsafe extern "C" fn thalweg_open(
 /// `store=URL` gives the log an object store or a directory to upload to, with settings such as
 /// `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers. With
 /// `recover=true`, an empty directory resumes the log that is in the store, and takes the store over. It
-/// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. Any other directory opens as usual.
+/// returns `THALWEG_STATUS_UNAVAILABLE` if it cannot see the store. If the store's owner has not closed its
+/// log, the call waits for it, by default for two minutes. Any other directory opens as usual.
 ///
 /// # Safety
 /// `directory` and `settings` are C strings.

@@ -82,6 +82,12 @@ pub fn take_over_store(log: &Log) -> Result<Vec<Held>, Failure> {
     Ok(thalweg_remote::take_over(log)?)
 }
 
+/// As [`take_over_store`], even if that drops records which only the disk has.
+pub fn take_over_store_accepting_loss(log: &Log) -> Result<Vec<Held>, Failure> {
+    log.ended().map_or(Ok(()), Err)?;
+    Ok(thalweg_remote::take_over_accepting_loss(log)?)
+}
+
 /// Blocks until the log has no store, and returns the offsets that it can no longer read.
 pub fn give_up_store(log: &Log) -> Result<Vec<Held>, Failure> {
     log.ended().map_or(Ok(()), Err)?;

@@ -378,6 +378,7 @@ impl Coded for thalweg_remote::OpenError {
             Self::Url(error) => error.status(),
             Self::Start(StartError::Tier(error)) | Self::Recover(RecoverError::Tier(error)) => error.status(),
             Self::Recover(RecoverError::Create { source, .. }) => source.status(),
+            Self::Recover(RecoverError::WouldDrop(_)) => Status::NotOwner,
             Self::Start(StartError::Config(_))
             | Self::Refused(_)
             | Self::HasLog { .. }

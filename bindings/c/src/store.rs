@@ -76,8 +76,10 @@ pub extern "C" fn thalweg_store_status(
 }
 
 /// Makes this directory the owner of its store, and waits for that. The previous owner can no longer upload.
-/// Where the disk and the store differ, the store's records stay, and `callback` gets each range that is
-/// lost. Open the partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
+/// The store decides the partitions, their settings and their starts, and the directory adds the records
+/// after the store's end. If that would drop records which only the disk has, it returns
+/// `THALWEG_STATUS_NOT_OWNER`, and the message names them. `callback` gets each range that is lost. Open the
+/// partitions again afterwards: an old handle may return `THALWEG_STATUS_NOT_FOUND`.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_take_over_store(
     log: Option<&ThalwegLog>,
@@ -87,9 +89,20 @@ pub extern "C" fn thalweg_take_over_store(
     report_loss(operations::take_over_store, log, callback, context)
 }
 
+/// As `thalweg_take_over_store`, but it drops the records that only the disk has, and that the store's
+/// replace. `callback` gets those too.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_take_over_store_accepting_loss(
+    log: Option<&ThalwegLog>,
+    callback: ThalwegLossCallback,
+    context: *mut c_void,
+) -> Status {
+    report_loss(operations::take_over_store_accepting_loss, log, callback, context)
+}
+
 /// Goes on without the store, and sends it no request. `callback` gets each range that is only in the store.
-/// The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
-/// this store, and one with another URL makes the partitions tiered again.
+/// The partitions become local, with their `store_retention` as their `retention`. This is final: later
+/// openings ignore this store. One with the URL of an empty store makes the partitions tiered again.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_give_up_store(
     log: Option<&ThalwegLog>,

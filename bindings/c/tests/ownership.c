@@ -57,14 +57,15 @@ int main(int argc, char **argv) {
     FAILS(open_log("second", "", &second), INVALID, "recover");
     assert(access("second", F_OK) != 0);
 
-    IS(open_log("second", "recover=true", &second), OK);
+    IS(open_log("second", "recover=true tier.recovery_wait_ms=0", &second), OK);
     IS(append_at(second, 1), OK);
     IS(append_at(second, 2), OK);
     IS(thalweg_close(second), OK);
 
     check_not_owner(first);
     FAILS(thalweg_take_over_store(first, NULL, NULL), INVALID, "callback is null");
-    IS(thalweg_take_over_store(first, add_loss, lost), OK);
+    FAILS(thalweg_take_over_store(first, add_loss, lost), NOT_OWNER, "offsets 1..2 of \"events\"");
+    IS(thalweg_take_over_store_accepting_loss(first, add_loss, lost), OK);
     assert(!strcmp(lost, "events 1..2;"));
     IS(append_at(first, 3), OK);
     IS(thalweg_close(first), OK);

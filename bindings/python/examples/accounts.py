@@ -21,7 +21,8 @@ import thalweg
 
 STREAM: thalweg.Settings = {"tiered": True, "retention.bytes_max": 20_000}
 # A lost disk loses about a second.
-UPLOADS: thalweg.Settings = {"tier.upload_age_max_ms": 1000}
+# After a lost disk, a recovery waits for two of the previous instance's checks of the store.
+UPLOADS: thalweg.Settings = {"tier.upload_age_max_ms": 1000, "tier.check_interval_ms": 5000}
 
 
 def open_account(log: thalweg.Log) -> str:

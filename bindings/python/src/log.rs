@@ -160,9 +160,14 @@ impl Log {
         Operation::start(spawn(move || operations::maintain_store(log.writer()?)))
     }
 
-    fn take_over_store(&self) -> Operation {
+    fn take_over_store(&self, accept_loss: bool) -> Operation {
         let log = self.handle.clone();
-        Operation::start(spawn(move || operations::take_over_store(log.writer()?).map(to_ranges)))
+        let take_over = if accept_loss {
+            operations::take_over_store_accepting_loss
+        } else {
+            operations::take_over_store
+        };
+        Operation::start(spawn(move || take_over(log.writer()?).map(to_ranges)))
     }
 
     fn give_up_store(&self) -> Operation {

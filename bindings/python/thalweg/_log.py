@@ -394,23 +394,25 @@ class Log:
         """
         wait(self._native.maintain_store())
 
-    def take_over_store(self) -> list[LostRange]:
+    def take_over_store(self, *, accept_loss: bool = False) -> list[LostRange]:
         """Makes this directory the owner of its store. The previous owner can no longer upload.
 
-        Where the disk and the store differ, the store's records stay. Returns the ranges that are lost. Look
-        partitions and subscriptions up again afterwards: an old object may raise NotFoundError.
+        The store decides the partitions, their settings and their starts, and the directory adds the records
+        after the store's end. If that would drop records which only the disk has, it raises NotOwnerError and
+        names them, unless you `accept_loss`. Returns the ranges that are lost. Look partitions and
+        subscriptions up again afterwards: an old object may raise NotFoundError.
         """
-        return [*map(LostRange._make, wait(self._native.take_over_store()))]
+        return [*map(LostRange._make, wait(self._native.take_over_store(accept_loss)))]
 
-    async def take_over_store_async(self) -> list[LostRange]:
+    async def take_over_store_async(self, *, accept_loss: bool = False) -> list[LostRange]:
         """As `take_over_store`. Cancelling the task does not stop the takeover."""
-        return [*map(LostRange._make, await wait_async(self._native.take_over_store()))]
+        return [*map(LostRange._make, await wait_async(self._native.take_over_store(accept_loss)))]
 
     def give_up_store(self) -> list[LostRange]:
         """Goes on without the store, and sends it no request. Returns the ranges that are only in the store.
 
-        The partitions become local, with their `store_retention` as their `retention`. Later openings ignore
-        this store, and one with another URL makes the partitions tiered again.
+        The partitions become local, with their `store_retention` as their `retention`. This is final: later
+        openings ignore this store. One with the URL of an empty store makes the partitions tiered again.
         """
         return [*map(LostRange._make, wait(self._native.give_up_store()))]
 

@@ -5,6 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use serde::Serialize;
@@ -26,13 +27,14 @@ use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::{Out, remark, size};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
 use crate::terminal::times::rfc3339;
+use crate::values::duration;
 
 /// Arguments of `thalweg recover`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The new directory takes ownership of the object store. The previous owner is fenced: a \
-                  broker that still runs exits with an error, and a program's appends to tiered partitions \
-                  fail."
+    after_help = "The new directory takes ownership of the object store. The previous owner is fenced, and a \
+                  broker that still runs exits with an error. A program that has not closed its log first \
+                  gets the time to upload its last records."
 )]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
@@ -40,6 +42,10 @@ pub(crate) struct RecoverArgs {
     /// Leave the store and its owner as they are, and make a directory that can only be read
     #[arg(long)]
     drill: bool,
+    /// How long to wait for a program that has not closed its log, and uploads nothing; 0 skips the wait
+    /// [default: two of its checks of the store, usually 2m]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "drill")]
+    wait: Option<Duration>,
     #[command(flatten)]
     consent: Consent,
     /// How to show progress
@@ -71,7 +77,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     })?;
     let is_broker = root.partitions.values().any(|it| it.meta.name == METADATA_NAME);
     name_what_is_missing(&root, is_broker);
-    // A fenced broker exits at once, so its scripts need no consent. A fenced program goes on unnoticed.
+    // A fenced broker exits at once, so its scripts need no consent. A fenced program keeps running.
     if !args.drill && (!is_broker || std::io::stdin().is_terminal()) {
         let question = "Take the store from its owner? To only test a recovery, use --drill.";
         args.consent.require(question, "nothing was changed")?;
@@ -84,7 +90,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
         })?;
         engine.close().map(|()| recovery)?
     } else {
-        resume_program(config, &args.from.from, store)?
+        resume_program(config, args, store)?
     };
     let Recovery { recovered, is_cluster, aborted_transactions, unreadable, .. } = recovery;
     for (name, error) in &unreadable {
@@ -134,8 +140,15 @@ fn name_what_is_missing(root: &Catalog, is_broker: bool) {
 }
 
 /// Recovers as a program's own opening does.
-fn resume_program(config: Config, url: &str, store: Arc<dyn ObjectStore>) -> anyhow::Result<Recovery> {
-    let attachment = attachment(&config.data_dir, url, store)?;
+fn resume_program(
+    config: Config,
+    args: &RecoverArgs,
+    store: Arc<dyn ObjectStore>,
+) -> anyhow::Result<Recovery> {
+    let mut attachment = attachment(&config.data_dir, &args.from.from, store)?;
+    if let Some(wait) = args.wait {
+        attachment.config.recovery_wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
+    }
     let engine = attachment.open_or_recover(|| Engine::open(config)).map_err(explain_opening)?;
     if !thalweg_remote::status(&engine).is_some_and(|it| it.is_owner) {
         return Err(not_empty(&attachment.data_dir));

@@ -31,7 +31,7 @@ use crate::mailbox::closing::Phase;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::request::ControlError;
+use crate::mailbox::request::{ControlError, Requester};
 use crate::mailbox::slot::{Driver, sleep};
 use crate::metrics::ShardStats;
 use crate::record::OpaqueFormat;
@@ -344,7 +344,7 @@ impl Log {
             Some(StoredSettings::created(config))
         };
         match settings {
-            Some(settings) => self.start_create_as(name, settings, config.shard()),
+            Some(settings) => self.start_create_as(name, settings, config.shard(), Requester::Program),
             None => {
                 let refusal = ControlError::UnclearTiering { name: name.to_owned() };
                 Creating { log: self.clone(), started: Some(Err(refusal)) }
@@ -364,7 +364,12 @@ impl Log {
         if self.is_guest() {
             return OpeningReplica::new(async { Err(AppendError::OwnerOnly("replicas".into()).into()) });
         }
-        let creating = self.start_create_as(name, StoredSettings::created(config), shard.or(config.shard()));
+        let creating = self.start_create_as(
+            name,
+            StoredSettings::created(config),
+            shard.or(config.shard()),
+            Requester::Program,
+        );
         OpeningReplica::new(async { Ok(creating.await?) })
     }
 
@@ -389,6 +394,7 @@ impl Log {
         name: &str,
         config: StoredSettings,
         shard: Option<usize>,
+        requester: Requester,
     ) -> Creating {
         let serves = |at: usize| match shard {
             Some(wanted) => at == wanted,
@@ -408,7 +414,7 @@ impl Log {
             // The shard assigns the real id, which from then on identifies the partition's shard.
             let (link, name) = (&self.inner.links[shard], naming.name().clone());
             let control = Control::Create { partition: PartitionId(0), config, name: name.to_string() };
-            (name, link.name(control, naming))
+            (name, link.name(control, requester, naming))
         });
         Creating { log: self.clone(), started: Some(started) }
     }
@@ -461,15 +467,19 @@ impl Log {
         &self,
         name: &str,
     ) -> Result<Ticket<Result<PartitionId, ControlError>>, ControlError> {
-        Ok(self.delete_found(self.partition(name)?))
+        Ok(self.delete_found(self.partition(name)?, Requester::Program))
     }
 
-    pub(super) fn delete_found(&self, partition: Partition) -> Ticket<Result<PartitionId, ControlError>> {
+    pub(super) fn delete_found(
+        &self,
+        partition: Partition,
+        requester: Requester,
+    ) -> Ticket<Result<PartitionId, ControlError>> {
         if let Some(guest) = self.guest() {
             return guest.ask(self, Call::Delete(partition.name.to_string(), partition.id), changed);
         }
         let naming = Naming::taken(&self.inner.directory, partition.name);
-        partition.link.name(Control::Delete { partition: partition.id }, naming)
+        partition.link.name(Control::Delete { partition: partition.id }, requester, naming)
     }
 
     /// A snapshot of a shard's counters and latencies; none if it has ended.

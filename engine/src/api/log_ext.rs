@@ -22,6 +22,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::{RemoteLog, UploadBacklog};
+use crate::mailbox::request::{ControlError, Requester};
 use crate::record::Record;
 
 /// The internal methods of a [`Log`].
@@ -35,6 +36,12 @@ pub trait LogExt {
     /// As [`Log::start_create`], for a partition whose program's last statement is lost. The next one of each
     /// setting is not applied if it keeps less, because that may undo an operator's change.
     fn start_recreate(&self, name: &str, settings: PartitionSettings) -> Creating;
+
+    /// As [`Log::start_delete`], for a takeover: the directory need not own its store yet.
+    ///
+    /// # Errors
+    /// As there.
+    fn start_discard(&self, name: &str) -> Result<Ticket<Result<PartitionId, ControlError>>, ControlError>;
 
     /// Makes new partitions local unless they are set to be tiered, even if the data directory has a store.
     fn skip_default_tiering(&self);
@@ -81,11 +88,11 @@ pub trait LogExt {
     /// [owns its tier](crate::internal::own_tier) does so.
     fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>);
 
-    /// Makes appends to tiered partitions fail with [`AppendError::NotOwner`] for this reason, or accepts
-    /// them again. It has no effect on a log without a store.
-    fn refuse_tiered_appends(&self, reason: Option<Arc<str>>);
+    /// Makes appends and other changes to tiered partitions fail with [`AppendError::NotOwner`] for this
+    /// reason, or accepts them again. With a reason, the log counts as one with a store from then on.
+    fn refuse_tiered_changes(&self, reason: Option<Arc<str>>);
 
-    /// The reason that [`refuse_tiered_appends`](Self::refuse_tiered_appends) has set, if any.
+    /// The reason that [`refuse_tiered_changes`](Self::refuse_tiered_changes) has set, if any.
     #[must_use]
     fn tiered_refusal(&self) -> Option<Arc<str>>;
 
@@ -130,7 +137,11 @@ pub trait LogExt {
 
 impl LogExt for Log {
     fn start_recreate(&self, name: &str, settings: PartitionSettings) -> Creating {
-        self.start_create_as(name, StoredSettings::recovered(settings), None)
+        self.start_create_as(name, StoredSettings::recovered(settings), None, Requester::Takeover)
+    }
+
+    fn start_discard(&self, name: &str) -> Result<Ticket<Result<PartitionId, ControlError>>, ControlError> {
+        Ok(self.delete_found(self.partition(name)?, Requester::Takeover))
     }
 
     fn skip_default_tiering(&self) {
@@ -217,7 +228,10 @@ impl LogExt for Log {
         }
     }
 
-    fn refuse_tiered_appends(&self, reason: Option<Arc<str>>) {
+    fn refuse_tiered_changes(&self, reason: Option<Arc<str>>) {
+        if reason.is_some() {
+            super::tiering::add_gate(self);
+        }
         if let Some(gate) = self.links()[0].mailbox.gate.get() {
             gate.set_not_owner(reason);
         }

@@ -21,7 +21,8 @@ use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::relay::Route;
 use crate::mailbox::request::{
-    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part, TrimKind,
+    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part, Requester,
+    TrimKind,
 };
 use crate::mailbox::slot::{Receipt, Slot, SlotPool};
 use crate::mailbox::watermarks::Watermarks;
@@ -287,7 +288,12 @@ impl Partition {
     /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::NoTieredStorage`] and
     /// [`ControlError::RemoteTrim`] for a `tiered` partition of a broker.
     pub fn trim(&self, log_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
-        self.link.send_control(Control::Trim { partition: self.id, log_start }, TrimKind::Everywhere, None)
+        self.link.send_control(
+            Control::Trim { partition: self.id, log_start },
+            TrimKind::Everywhere,
+            Requester::Program,
+            None,
+        )
     }
 
     /// As [`trim`](Self::trim), but it only frees the disk. Readers go on getting
@@ -298,7 +304,7 @@ impl Partition {
     /// tiered storage has started.
     pub fn trim_local(&self, local_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
         let control = Control::Trim { partition: self.id, log_start: local_start };
-        self.link.send_control(control, TrimKind::Local, None)
+        self.link.send_control(control, TrimKind::Local, Requester::Program, None)
     }
 
     /// Lets a partition that was never written to begin at `offset`, because a snapshot or remote storage has
@@ -312,7 +318,7 @@ impl Partition {
             return Ticket::ready(Err(ControlError::BeginsTooLate { partition, wanted, limit }));
         }
         let control = Control::Trim { partition: self.id, log_start: offset };
-        self.link.send_control(control, TrimKind::Begin, None)
+        self.link.send_control(control, TrimKind::Begin, Requester::Program, None)
     }
 
     /// Applies the settings that `config` [states](PartitionConfig), and keeps the others.
@@ -371,20 +377,26 @@ impl ShardLink {
         Ticket::send(&self.mailbox, slot, None, Request::Control(request))
     }
 
-    /// Requests a change to the partition table that also adds or removes a name.
-    pub(crate) fn name(&self, control: Control, naming: Naming) -> Ticket<Result<PartitionId, ControlError>> {
-        self.send_control(control, TrimKind::Local, Some(naming))
-    }
-
-    fn send_control(
+    pub(super) fn send_control(
         &self,
         control: Control,
         trim: TrimKind,
+        requester: Requester,
         naming: Option<Naming>,
     ) -> Ticket<Result<PartitionId, ControlError>> {
         let slot = Arc::new(Slot::new());
         let reply = Some(ControlReply { slot: slot.clone(), naming });
-        let request = ControlRequest { control: control.into(), trim, change: None, reply };
+        let request = ControlRequest { control: control.into(), trim, change: None, requester, reply };
         Ticket::send(&self.mailbox, slot, None, Request::Control(request))
+    }
+
+    /// Requests a change to the partition table that also adds or removes a name.
+    pub(crate) fn name(
+        &self,
+        control: Control,
+        requester: Requester,
+        naming: Naming,
+    ) -> Ticket<Result<PartitionId, ControlError>> {
+        self.send_control(control, TrimKind::Local, requester, Some(naming))
     }
 }

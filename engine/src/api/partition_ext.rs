@@ -8,14 +8,15 @@ use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::config::stated::SettingsChange;
-use crate::config::{PartitionConfig, Retention};
+use crate::config::{PartitionConfig, PartitionSettings, Retention};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
-use crate::mailbox::request::ControlError;
+use crate::mailbox::request::{ControlError, Requester, TrimKind};
 use crate::mailbox::slot::block_on;
 use crate::record::DerivedState;
+use crate::wal::control::Control;
 
 /// The internal methods of a [`Partition`].
 pub trait PartitionExt {
@@ -51,6 +52,16 @@ pub trait PartitionExt {
     /// without effect until the partition is tiered. Only call it if the store lacks the partition. A guest
     /// cannot.
     fn make_undecided(&self, retention: Retention) -> Ticket<Result<PartitionId, ControlError>>;
+
+    /// Replaces all settings with those that the store has, for a takeover. As after a recovery, the next
+    /// statement of each is not applied if it keeps less.
+    fn recover_settings(&self, settings: PartitionSettings) -> Ticket<Result<PartitionId, ControlError>>;
+
+    /// As [`begin_at`](Partition::begin_at), for a takeover: the directory need not own its store yet.
+    fn recover_start(&self, start: Offset) -> Ticket<Result<PartitionId, ControlError>>;
+
+    /// Resolves once each earlier append is durable or refused. Unlike a flush, it reports no loss.
+    fn settle(&self) -> impl Future<Output = ()> + Send;
 
     /// Whether its engine [owns a tier](crate::internal::own_tier).
     #[must_use]
@@ -95,6 +106,19 @@ impl PartitionExt for Partition {
 
     fn record_dropped_tombstones(&self, end: Offset) -> Ticket<Option<Result<(), String>>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::TombstonesDropped(self.id, end, slot))
+    }
+
+    fn recover_settings(&self, settings: PartitionSettings) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.configure(self.id, SettingsChange::Recover(settings))
+    }
+
+    fn recover_start(&self, start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
+        let control = Control::Trim { partition: self.id, log_start: start };
+        self.link.send_control(control, TrimKind::Begin, Requester::Takeover, None)
+    }
+
+    async fn settle(&self) {
+        drop(self.earlier_appends().await);
     }
 
     fn restate(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {

@@ -20,7 +20,7 @@ pub trait OwnedTier: Send + Sync {
     fn close(self: Box<Self>) -> Result<(), Arc<str>>;
 }
 
-/// Lets [`hold_appends`](LogExt::hold_appends) and [`refuse_tiered_appends`](LogExt::refuse_tiered_appends)
+/// Lets [`hold_appends`](LogExt::hold_appends) and [`refuse_tiered_changes`](LogExt::refuse_tiered_changes)
 /// work, and marks the log as one with a store.
 pub(super) fn add_gate(log: &Log) {
     let gate = Arc::default();
@@ -35,7 +35,7 @@ pub(super) fn apply_record(log: &Log, data_dir: &Path) {
         Err(error) => Some(format!("cannot read {}: {error}", data_dir.join(STORE_NAME).display()).into()),
     };
     add_gate(log);
-    log.refuse_tiered_appends(refusal);
+    log.refuse_tiered_changes(refusal);
 }
 
 /// Stands in for the tier of a directory that was opened without its store. Only a tier knows what earlier

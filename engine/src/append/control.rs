@@ -6,7 +6,7 @@ use crate::config::codec::format_version;
 use crate::config::stated::{SettingsChange, StoredSettings};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
-use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
+use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, Requester, TrimKind};
 use crate::planted::{Planted, planted};
 use crate::state::State;
 use crate::wal::control::Control;
@@ -38,8 +38,8 @@ fn admit_settings(
     let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
     let present = state.partitions.config_in_flight(id).unwrap_or(&known.config);
     let config = present.after(change);
-    if let SettingsChange::MakeUndecided(_) = change {
-        // The store lacks the partition, so the checks below have nothing to protect.
+    if let SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) = change {
+        // The store has these settings, or lacks the partition, so the checks below have nothing to protect.
         return fit_to_format(config, pipeline.mailbox.format_version());
     }
     let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
@@ -135,6 +135,30 @@ fn create(
     Ok(())
 }
 
+/// Only the owner of the store makes or changes a tiered partition. Freeing the disk is no such change.
+fn check_owner(pipeline: &Pipeline, state: &State, request: &ControlRequest) -> Result<(), ControlError> {
+    let present = |id: PartitionId| {
+        let known = state.partitions.get_open(id)?;
+        Some(state.partitions.config_in_flight(id).unwrap_or(&known.config))
+    };
+    let is_tiered = |id| present(id).is_some_and(|it| it.tiered);
+    let changes_tiered = match *request.control {
+        _ if request.requester == Requester::Takeover => false,
+        Control::Create { ref config, .. } => config.tiered,
+        Control::Delete { partition } => is_tiered(partition),
+        Control::Trim { partition, .. } => request.trim != TrimKind::Local && is_tiered(partition),
+        Control::Configure { partition, .. } => match (present(partition), &request.change) {
+            (Some(present), Some(change)) => {
+                let next = present.after(change);
+                (present.tiered || next.tiered) && next.values != present.values
+            }
+            _ => false,
+        },
+        Control::TieredTrim { .. } | Control::Joint { .. } => false,
+    };
+    Ok(pipeline.mailbox.check_owner(changes_tiered)?)
+}
+
 /// Adds a change of the partition table to the commit group, or refuses it.
 pub(super) fn take_control(
     pipeline: &Pipeline,
@@ -142,8 +166,9 @@ pub(super) fn take_control(
     request: ControlRequest,
     formed: &mut Formed,
 ) {
-    let ControlRequest { mut control, trim, change, mut reply } = request;
-    if let Err(error) = spare_appender(state, &control, trim) {
+    let checked = check_owner(pipeline, state, &request);
+    let ControlRequest { mut control, trim, change, mut reply, .. } = request;
+    if let Err(error) = checked.and_then(|()| spare_appender(state, &control, trim)) {
         return refuse(reply, error);
     }
     match &mut *control {

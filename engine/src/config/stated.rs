@@ -92,7 +92,9 @@ pub(crate) enum SettingsChange {
     Configure(PartitionConfig),
     /// From a program that opens the partition.
     Open(PartitionConfig),
-    /// From tiered storage, whose store lacks the partition. It becomes undecided, with this `retention`.
+    /// From a takeover: the values that the store has.
+    Recover(PartitionSettings),
+    /// From a takeover whose store lacks the partition. It becomes undecided, with this `retention`.
     MakeUndecided(Retention),
 }
 
@@ -100,7 +102,7 @@ impl SettingsChange {
     pub(crate) fn states_tiered(&self) -> bool {
         match self {
             SettingsChange::Configure(config) | SettingsChange::Open(config) => config.states_tiered(),
-            SettingsChange::MakeUndecided(_) => false,
+            SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) => false,
         }
     }
 }
@@ -186,6 +188,7 @@ impl StoredSettings {
         match change {
             SettingsChange::Configure(config) => self.configure(config),
             SettingsChange::Open(config) => self.open(config),
+            SettingsChange::Recover(values) => self = StoredSettings::recovered(*values),
             SettingsChange::MakeUndecided(retention) => self.make_undecided(*retention),
         }
         self
@@ -202,7 +205,18 @@ impl StoredSettings {
 
     fn open(&mut self, config: &PartitionConfig) {
         let stated = PartitionSettings::from(*config);
+        // The partition was made local behind the program's back, as when its store was given up.
+        let has_stated_true = self.statement.get(TIERED) == Some(1);
+        let means_tiered = match config.states_tiered() {
+            true => stated.tiered && has_stated_true,
+            false => has_stated_true || stated.store_retention != Retention::default(),
+        };
+        let expects_store = means_tiered && !self.tiered;
         for (at, setting) in config.stated() {
+            if expects_store && RETENTION.contains(&at) && setting.keeps_less(&stated, &self.values) {
+                // It is meant to free the disk, and would delete records.
+                continue;
+            }
             let number = (setting.number)(&stated);
             let is_protected = self.statement.protected & 1 << at != 0;
             let is_withheld = is_protected && setting.keeps_less(&stated, &self.values);

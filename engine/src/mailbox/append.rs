@@ -179,8 +179,8 @@ pub enum AppendError {
     /// open. Nothing was written.
     #[error("the upload backlog is at its limit, and uploads have stopped: {0}")]
     UploadsStopped(Arc<str>),
-    /// The partition is tiered, and the data directory does not own its object store, so new records could
-    /// take offsets that the store already has. Nothing was written. The message names the ways out.
+    /// The partition is tiered, and the data directory does not own its object store, so it can neither
+    /// append to that partition nor change it. Nothing was written. The message names the ways out.
     #[error("{0}")]
     NotOwner(Arc<str>),
     /// Returned by `close`: the object store is not up to date. Every acknowledged record is stored, and the

@@ -176,6 +176,15 @@ pub(crate) enum TrimKind {
     Begin,
 }
 
+/// Who asks for a change to the partition table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    /// A program, which may change a tiered partition only while its directory owns the store.
+    Program,
+    /// A takeover or a recovery, which makes the partitions follow the store.
+    Takeover,
+}
+
 /// A request to change the partition table.
 pub(crate) struct ControlRequest {
     /// Settings are large, and would make every request so.
@@ -184,6 +193,7 @@ pub(crate) struct ControlRequest {
     pub trim: TrimKind,
     /// What a [`Control::Configure`] asks for. The shard derives that control's settings from it.
     pub change: Option<Box<SettingsChange>>,
+    pub requester: Requester,
     pub reply: Option<ControlReply>,
 }
 
@@ -195,7 +205,11 @@ impl ControlRequest {
         reply: Option<ControlReply>,
     ) -> Self {
         let control = Box::new(Control::Configure { partition, config: StoredSettings::default() });
-        ControlRequest { control, trim: TrimKind::Local, change: Some(Box::new(change)), reply }
+        let requester = match change {
+            SettingsChange::Configure(_) | SettingsChange::Open(_) => Requester::Program,
+            SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) => Requester::Takeover,
+        };
+        ControlRequest { control, trim: TrimKind::Local, change: Some(Box::new(change)), requester, reply }
     }
 
     /// The partition for which the request states `tiered`, if any.

@@ -10,7 +10,7 @@ use crate::clock::ClockGuard;
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::hold::{RetentionHold, RetentionHolds};
-use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued, TrimKind};
+use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued, Requester, TrimKind};
 use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
 use crate::maintain::ages::{Ages, FirstSeen};
@@ -235,6 +235,7 @@ fn request_trim(reactor: &Reactor, state: &StateCell, partition: PartitionId, lo
         control: control.into(),
         trim: TrimKind::Local,
         change: None,
+        requester: Requester::Program,
         reply: Some(slot.clone().into()),
     });
     let mut state = state.borrow_mut();

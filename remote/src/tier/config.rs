@@ -56,6 +56,11 @@ pub struct TierConfig {
     pub gc_grace_ms: u64,
     /// How often retention, merging, compaction and garbage collection look for work in the store.
     pub check_interval_ms: u64,
+    /// How long a program's recovery waits for an owner that has not closed its log, and uploads nothing. 0
+    /// skips the wait. `auto` is twice that owner's `check_interval_ms`, from 5 s to 10 minutes. What an
+    /// owner has not uploaded by then is lost. A broker ignores this setting.
+    #[serde(with = "auto")]
+    pub recovery_wait_ms: u64,
     /// How many short, consecutive runs of a partition are merged into one; twice as many in large objects.
     pub merge_fan_in: u32,
 }
@@ -73,6 +78,7 @@ impl Default for TierConfig {
             backlog_bytes_max: 64 << 30,
             gc_grace_ms: 600_000,
             check_interval_ms: 60_000,
+            recovery_wait_ms: AUTO,
             merge_fan_in: 16,
         }
     }

@@ -8,6 +8,7 @@ use thalweg::internal::wire::NEWEST_VERSION;
 use thalweg::internal::{AgeExt, LogExt};
 use thalweg::{Log, Offset, Partition, PartitionId};
 
+use super::claim::Verdict;
 use super::commands::{Command, Job, Submitter};
 use super::committer::Manifest;
 use super::config::TierConfig;
@@ -156,7 +157,7 @@ impl Context {
     /// Tells a program's directory that the store has accepted it.
     pub(crate) fn confirm_claim(&self) {
         if let Some(claim) = self.shared.claim.as_ref().filter(|_| !self.shared.fatal.initialized()) {
-            claim.confirm();
+            claim.record(Verdict::Accepted);
         }
     }
 

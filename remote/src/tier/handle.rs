@@ -5,6 +5,7 @@ mod completeness;
 mod contents;
 mod embedded;
 mod ext;
+mod release;
 mod stall;
 mod start;
 
@@ -15,9 +16,9 @@ use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-pub(crate) use self::closing::NOTE_NAME as GARBAGE_NAME;
-pub use self::embedded::{Attachment, maintain, status, upload};
-pub(crate) use self::embedded::{check_owner, embed, end_with_engine, stop_embedded};
+pub(crate) use self::closing::{NOTE_NAME as GARBAGE_NAME, Run};
+pub(crate) use self::embedded::{check_owner, close_embedded, embed, embedded_status, stop_embedded};
+pub use self::embedded::{maintain, upload};
 pub use self::ext::TierExt;
 pub use self::start::{Ownership, StartError, open_tier};
 use super::commands::{Job, Submitter};

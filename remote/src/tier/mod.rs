@@ -19,7 +19,8 @@
 //! | `names` | Numbers new objects. |
 //! | `owner`, `restored` | Detect that the store belongs to another log. |
 //! | `manifest` | Records which offsets are in which object, and fences stale owners. |
-//! | `starts` | Tells a data directory from its older copies. |
+//! | `starts` | Tells a data directory from its older copies, and a running owner from one that has closed. |
+//! | `claim`, `requests` | Stop a program's changes if it has lost its store, or a recovery asks for it. |
 //! | `commands`, `roles`, `lifetime`, `panics`, `error`, `config` | Define shared types. |
 //!
 //! [`Tier`] is the handle. A record may leave the disk only after its object is verified and the remote
@@ -49,6 +50,7 @@ mod ranges;
 mod read;
 pub(crate) mod read_only;
 pub(crate) mod recovery;
+mod requests;
 pub(crate) mod restored;
 pub(crate) mod roles;
 pub(crate) mod starts;
@@ -63,7 +65,8 @@ pub use handle::{StartError, Tier};
 pub use health::ManifestStatus;
 pub(crate) use manifest::versions::numbers_after;
 pub(crate) use owner::Owner;
-pub use recovery::accept::{Acceptance, RecoverError};
+pub use recovery::accept::Acceptance;
+pub use recovery::error::RecoverError;
 pub use recovery::inspect::Held;
 pub use recovery::recover::{Recovered, recover};
 pub(crate) use roles::{OBJECT_WAL_OWNER, Roles};

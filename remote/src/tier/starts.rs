@@ -4,6 +4,9 @@
 //! the store. Only then does it delete the earlier ones. After a crash at any point, the directory therefore
 //! has the store's newest object. A copy that was made before that start lacks it.
 //!
+//! A program's start also shows a recovery whether the owner may still run. In the store, that object holds
+//! the interval of the owner's checks, and a second object marks it as *released*.
+//!
 //! A program's `Tier` or `ObjectLog` is fenced by a snapshot of its directory that was taken while it ran.
 
 use std::sync::Arc;
@@ -15,12 +18,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::error::TierError;
-use crate::store::{ObjectStore, StoreError};
+use crate::store::{Failure, ObjectStore, StoreError};
 
 /// The prefix of the starts of all directories.
 pub(crate) const STARTS: &str = "starts/";
+/// Before a start's own name, it makes the name of its mark. Such a name has no number, so it is no start.
+const RELEASED: &str = "released-";
 /// An object that stays does no harm, and the next start deletes it.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a recovery reads a start that its owner keeps replacing.
+const READS_MAX: u32 = 5;
 
 /// A caller's own check of a store. It runs before a start's first write, even if an outage delays that.
 pub type StartCheck =
@@ -32,6 +39,8 @@ pub struct Starts {
     /// A store in the directory.
     local: Arc<dyn ObjectStore>,
     prefix: String,
+    /// The contents of a start in the store. Empty unless its owner answers recoveries.
+    contents: Bytes,
 }
 
 /// The starts that a directory has, which another process can compare with a store.
@@ -55,6 +64,38 @@ impl KnownStarts {
 fn number(name: &str) -> u64 {
     let parts = name.rsplit('/').next().and_then(|last| last.split_once('-'));
     parts.and_then(|(number, _)| number.parse().ok()).unwrap_or(0)
+}
+
+fn prefix_of(identity: u128) -> String {
+    format!("{STARTS}{identity:032x}/")
+}
+
+/// The name of the object that marks a start as released.
+fn mark_of(start: &str) -> String {
+    let (folder, name) = start.rsplit_once('/').expect("a start is in its directory's folder");
+    format!("{folder}/{RELEASED}{name}")
+}
+
+/// How often the directory with this identity checks the store, if it may still run and answers recoveries.
+pub(crate) async fn running_owner(
+    store: &dyn ObjectStore,
+    identity: u128,
+) -> Result<Option<Duration>, StoreError> {
+    let mut tries = 0;
+    loop {
+        let listed = store.list(&prefix_of(identity), "", usize::MAX).await?;
+        let Some(start) = listed.iter().rfind(|it| number(&it.name) > 0) else { return Ok(None) };
+        let mark = mark_of(&start.name);
+        if start.bytes == 0 || listed.iter().any(|it| it.name == mark) {
+            return Ok(None);
+        }
+        tries += 1;
+        match store.get(&start.name).await {
+            // The owner has just started again.
+            Err(error) if error.failure == Failure::NotFound && tries < READS_MAX => {}
+            read => return Ok(String::from_utf8_lossy(&read?).parse().ok().map(Duration::from_millis)),
+        }
+    }
 }
 
 /// Oldest first.
@@ -81,7 +122,7 @@ impl Starts {
     /// Those of the directory with this identity, which keeps its own objects in `local`.
     #[must_use]
     pub fn new(local: Arc<dyn ObjectStore>, identity: u128) -> Starts {
-        Starts { local, prefix: format!("{STARTS}{identity:032x}/") }
+        Starts { local, prefix: prefix_of(identity), contents: Bytes::new() }
     }
 
     async fn list(&self, store: &dyn ObjectStore) -> Result<Vec<String>, StoreError> {
@@ -116,9 +157,7 @@ impl Starts {
     /// # Errors
     /// As [`check`](Self::check).
     pub async fn record(&self, store: &dyn ObjectStore) -> Result<(), TierError> {
-        let (stored, own) = (self.list(store).await?, self.list(&*self.local).await?);
-        compare(store, &stored, &own)?;
-        self.replace(store, stored, own).await
+        self.replace(store, false).await.map(drop)
     }
 
     /// Records a start, even if the directory or the store is an older copy.
@@ -126,8 +165,7 @@ impl Starts {
     /// # Errors
     /// [`TierError`].
     pub async fn force(&self, store: &dyn ObjectStore) -> Result<(), TierError> {
-        let (stored, own) = (self.list(store).await?, self.list(&*self.local).await?);
-        self.replace(store, stored, own).await
+        self.replace(store, true).await.map(drop)
     }
 
     /// Makes the directory an older copy, so that its later starts are refused.
@@ -141,28 +179,37 @@ impl Starts {
         Ok(())
     }
 
-    async fn replace(
-        &self,
-        store: &dyn ObjectStore,
-        stored: Vec<String>,
-        own: Vec<String>,
-    ) -> Result<(), TierError> {
+    /// Returns the name of the store's last start, which is now this directory's.
+    async fn replace(&self, store: &dyn ObjectStore, forces: bool) -> Result<Option<String>, TierError> {
+        let mut stored = self.list(store).await?;
+        let own = self.list(&*self.local).await?;
+        if !forces {
+            compare(store, &stored, &own)?;
+        }
         let next = stored.iter().chain(&own).map(|name| number(name)).max().unwrap_or(0) + 1;
         let name = format!("{}{next:020}-{}", self.prefix, uuid::Uuid::new_v4().simple());
         if let Err(error) = self.local.create(&name, Bytes::new()).await {
-            // A full disk must not keep the log from its store, which is what frees space.
+            // A full disk must not keep the log from its store, which is what frees space. The previous start
+            // then stands for this one.
             tracing::warn!(%error, "cannot record this start in the data directory");
-            return Ok(());
+            if let Some(previous) = stored.last().filter(|_| !self.contents.is_empty()) {
+                delete(store, &[mark_of(previous)]).await;
+            }
+            return Ok(stored.pop());
         }
-        store.create(&name, Bytes::new()).await?;
-        // Of two copies that start at once, at least one sees the other.
-        let is_rival = |other: &String| *other != name && number(other) >= next;
-        if self.list(store).await?.iter().any(is_rival) {
-            delete(store, &[name]).await;
-            return Err(TierError::Superseded { store: store.url().to_owned() });
+        store.create(&name, self.contents.clone()).await?;
+        for object in store.list(&self.prefix, "", usize::MAX).await? {
+            // Of two copies that start at once, at least one sees the other.
+            if object.name != name && number(&object.name) >= next {
+                delete(store, &[name]).await;
+                return Err(TierError::Superseded { store: store.url().to_owned() });
+            }
+            if object.name.strip_prefix(&self.prefix).is_some_and(|it| it.starts_with(RELEASED)) {
+                stored.push(object.name);
+            }
         }
         tokio::join!(delete(store, &stored), delete(&*self.local, &own));
-        Ok(())
+        Ok(Some(name))
     }
 }
 
@@ -173,6 +220,8 @@ pub(crate) struct StartGuard {
     /// Whether the local copy has never been used. It then says nothing about the directory's age.
     is_new: bool,
     is_recorded: bool,
+    /// The name of the start that it has recorded.
+    start: Option<String>,
 }
 
 impl StartGuard {
@@ -182,13 +231,18 @@ impl StartGuard {
         check: Option<StartCheck>,
     ) -> Result<StartGuard, StoreError> {
         let is_new = copy.list("", "", 1).await?.is_empty();
-        Ok(StartGuard { starts: Starts::new(copy, identity), check, is_new, is_recorded: false })
+        Ok(StartGuard { starts: Starts::new(copy, identity), check, is_new, is_recorded: false, start: None })
     }
 
     /// For a program, whose copy is always in its data directory. An empty one proves that the directory has
     /// not made the store's starts.
-    pub(crate) fn of_program(copy: Arc<dyn ObjectStore>, identity: u128) -> StartGuard {
-        StartGuard { starts: Starts::new(copy, identity), check: None, is_new: false, is_recorded: false }
+    pub(crate) fn of_program(
+        copy: Arc<dyn ObjectStore>,
+        identity: u128,
+        check_interval_ms: u64,
+    ) -> StartGuard {
+        let starts = Starts { contents: check_interval_ms.to_string().into(), ..Starts::new(copy, identity) };
+        StartGuard { starts, check: None, is_new: false, is_recorded: false, start: None }
     }
 
     pub(crate) async fn check_starts(&self, store: &dyn ObjectStore) -> Result<(), TierError> {
@@ -202,12 +256,24 @@ impl StartGuard {
 
     /// Records the start, unless an earlier call has.
     pub(crate) async fn record(&mut self, store: &dyn ObjectStore, forces: bool) -> Result<(), TierError> {
-        match self.is_recorded {
-            true => {}
-            false if forces || self.is_new => self.starts.force(store).await?,
-            false => self.starts.record(store).await?,
+        if !self.is_recorded {
+            self.start = self.starts.replace(store, forces || self.is_new).await?;
+            self.is_recorded = true;
         }
-        self.is_recorded = true;
+        Ok(())
+    }
+
+    /// Records another start, which is not released.
+    pub(crate) async fn record_again(&mut self, store: &dyn ObjectStore) -> Result<(), TierError> {
+        self.start = self.starts.replace(store, false).await?;
+        Ok(())
+    }
+
+    /// Tells a recovery that it need not wait for this owner.
+    pub(crate) async fn mark_released(&self, store: &dyn ObjectStore) -> Result<(), StoreError> {
+        if let Some(start) = self.start.as_ref().filter(|_| !self.starts.contents.is_empty()) {
+            store.create(&mark_of(start), Bytes::new()).await?;
+        }
         Ok(())
     }
 }
@@ -219,7 +285,7 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
-    use crate::store::{Failure, Hook, Hooked, Memory, Request, StoreFuture};
+    use crate::store::{Hook, Hooked, Memory, Request, StoreFuture};
 
     /// Fails every request once so many have been made, as if the process had ended.
     struct Crash(Arc<AtomicI32>);

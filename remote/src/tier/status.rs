@@ -13,7 +13,7 @@ use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
-use super::claim::Claim;
+use super::claim::{Claim, Verdict};
 use super::config::{KeyCompaction, TierConfig};
 use super::error::TierError;
 use super::health::Health;
@@ -375,7 +375,7 @@ impl Shared {
     /// Stops uploads and maintenance permanently.
     pub(crate) fn stop(&self, fatal: &TierError) {
         if let Some(claim) = self.claim.as_ref().filter(|_| fatal.denies_ownership()) {
-            claim.lose();
+            claim.record(Verdict::Rejected);
         }
         lock(&self.counters).status.fenced |=
             matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_));

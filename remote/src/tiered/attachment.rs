@@ -1,50 +1,82 @@
 //! Connects a program's log to its store: as the owner, which runs a tier, or else as a reader.
 
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use thalweg::internal::superblock::SUPERBLOCK_NAME;
-use thalweg::internal::{LogExt, STORE_NAME, StoreRecord, StoreRole, attach_archive};
+use thalweg::internal::{LogExt, attach_archive};
 use thalweg::{Engine, Log};
+use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
 
-use super::{Attachment, MANIFEST_COPY, OpenError, absolute_url, check_recordable, data_dir, failed_at};
+use super::closing::end_with_engine;
+use super::give_up::{go_local, resume_tiering};
+use super::state::{Event, FINAL, Recorded, State, advance};
+use super::{MANIFEST_COPY, OpenError, absolute_url, check_recordable, data_dir, failed_at};
 use crate::archive::view::Source;
 use crate::store::{self, Folder, ObjectStore, RetryConfig, RetryingStore};
 use crate::threads::{Threads, block_on};
-use crate::tier::claim::Claim;
-use crate::tier::handle::{GARBAGE_NAME, embed, end_with_engine, stop_embedded};
-use crate::tier::manifest::local_copy::last_copied;
+use crate::tier::claim::{Claim, Recorder, Verdict};
+use crate::tier::handle::{embed, stop_embedded};
 use crate::tier::manifest::log::{OPENING_WAIT_MAX, within};
 use crate::tier::manifest::versions::{VERSIONS, last_number};
 use crate::tier::starts::STARTS;
 use crate::tier::{Ownership, StartError, TierConfig, TierError, open_tier};
 
+/// A data directory, and the store that a program gives it.
+#[derive(Clone)]
+pub struct Attachment {
+    /// The store's URL, as the directory records it.
+    pub url: String,
+    /// The store.
+    pub store: Arc<dyn ObjectStore>,
+    /// The settings of the tier.
+    pub config: TierConfig,
+    /// The absolute path of the data directory.
+    pub data_dir: PathBuf,
+}
+
+/// A log's extension.
+#[derive(Default)]
+struct Attached(Mutex<Option<Attachment>>);
+
 /// Keeps a log that has had a store from writing to an empty mount point, or to another disk in its place.
 fn check_mount(data_dir: &Path, folder: &Path, was_used: bool) -> io::Result<()> {
-    let copy = data_dir.join(MANIFEST_COPY);
-    let is_owner = StoreRecord::read(data_dir)?.is_none_or(|it| it.role == StoreRole::Owner);
-    if is_owner && last_copied(&copy)? == 0 {
+    let state = Recorded::read(data_dir).map_err(io::Error::other)?.state;
+    if matches!(state, State::New | State::GivenUp) {
         return Ok(());
     }
     let refuse = |reason: &str| Err(io::Error::new(ErrorKind::PermissionDenied, reason));
     if !folder.join(VERSIONS).try_exists()? {
         return refuse(
             "the store's directory is missing or empty. Mount it, or open the log with its new URL if it has \
-             moved. If it is lost, call `give_up` (in Python and C: `give_up_store`)",
+             moved. If it is lost, call `give_up` (in Python and C: `give_up_store`), and open the log with \
+             a new URL",
         );
     }
     // A running tier checks the manifest only at its start.
-    if was_used && is_owner && folder.join(STARTS).exists() {
-        let starts = Folder::names_in_journaled(&copy, STARTS)?;
+    if was_used && state == State::Owner && folder.join(STARTS).exists() {
+        let starts = Folder::names_in_journaled(&data_dir.join(MANIFEST_COPY), STARTS)?;
         if !starts.iter().any(|name| folder.join(name).exists()) {
             return refuse("another store has replaced this directory. Put it back, or open the log again");
         }
     }
     Ok(())
+}
+
+/// Whether a log without a recorded store comes from a backup of release 0.2.0 or earlier that had one.
+pub(super) fn is_old_backup(log: &Log, data_dir: &Path) -> bool {
+    let is_tiered = |it: &thalweg::Partition| it.describe().wait().is_some_and(|info| info.config.tiered);
+    log.is_from_backup()
+        && !small_file::exists(data_dir, MANIFEST_COPY)
+        && log.partitions().iter().any(is_tiered)
+}
+
+/// When an opening that begins now stops waiting for its store.
+fn opening_deadline() -> Instant {
+    Instant::now() + OPENING_WAIT_MAX
 }
 
 impl Attachment {
@@ -66,6 +98,33 @@ impl Attachment {
         Ok(Attachment { url, store, config, data_dir })
     }
 
+    /// The attachment of an open log, if it has a store.
+    #[must_use]
+    pub fn of(log: &Log) -> Option<Attachment> {
+        lock(&log.extension::<Attached>().0).clone()
+    }
+
+    pub(super) fn set(log: &Log, attachment: Option<Attachment>) {
+        *lock(&log.extension::<Attached>().0) = attachment;
+    }
+
+    pub(super) fn recorded(&self) -> Result<Recorded, OpenError> {
+        Recorded::read(&self.data_dir)
+    }
+
+    pub(super) fn advance(&self, event: Event) -> Result<State, OpenError> {
+        advance(&self.data_dir, &self.url, event)
+    }
+
+    /// The directory's copy of the remote manifest.
+    ///
+    /// # Errors
+    /// [`OpenError::Io`].
+    pub fn copy(&self) -> Result<Arc<dyn ObjectStore>, OpenError> {
+        let folder = self.data_dir.join(MANIFEST_COPY);
+        Ok(Arc::new(Folder::open_journaled(&folder).map_err(failed_at(folder))?))
+    }
+
     /// Whether the store has a log. It writes nothing, and waits for at most 5 s.
     ///
     /// # Errors
@@ -83,13 +142,11 @@ impl Attachment {
         block_on(listing).unwrap_or(Err(TierError::Stopped))
     }
 
-    /// Fails if the log is new and the store is seen to hold a log. Returns how long the opening may still
-    /// wait.
-    fn check_unused(&self) -> Result<Duration, OpenError> {
-        let began = Instant::now();
+    /// Refuses a store that is seen to hold a log, for a log that is new.
+    fn check_unused(&self) -> Result<(), OpenError> {
         match self.holds_log() {
             Ok(true) => Err(OpenError::HasLog { store: self.url.clone() }),
-            Ok(false) | Err(_) => Ok(OPENING_WAIT_MAX.saturating_sub(began.elapsed())),
+            Ok(false) | Err(_) => Ok(()),
         }
     }
 
@@ -101,10 +158,20 @@ impl Attachment {
         &self,
         open: impl FnOnce() -> Result<Engine, thalweg::OpenError>,
     ) -> Result<Engine, OpenError> {
-        let is_new = !small_file::exists(&self.data_dir, SUPERBLOCK_NAME);
-        let wait = if is_new { Some(self.check_unused()?) } else { None };
+        if small_file::exists(&self.data_dir, SUPERBLOCK_NAME) {
+            let mut engine = open()?;
+            self.attach(&mut engine)?;
+            return Ok(engine);
+        }
+        let deadline = opening_deadline();
+        self.check_unused()?;
+        let opening_began = Instant::now();
         let mut engine = open()?;
-        self.attach_after(&mut engine, wait).map(|()| engine)
+        data_dir(&engine)?;
+        end_with_engine(&mut engine, self.data_dir.clone());
+        // Only the time that the store takes counts.
+        self.start_by(&engine, deadline + opening_began.elapsed())?;
+        Ok(engine)
     }
 
     /// Attaches the store to the engine that has the data directory open.
@@ -112,73 +179,47 @@ impl Attachment {
     /// # Errors
     /// [`OpenError`].
     pub fn attach(&self, engine: &mut Engine) -> Result<(), OpenError> {
-        self.attach_after(engine, None)
-    }
-
-    /// `checked` is the result of `check_unused`, if that has run.
-    fn attach_after(&self, engine: &mut Engine, checked: Option<Duration>) -> Result<(), OpenError> {
         data_dir(engine)?;
         if Attachment::of(engine).is_some() {
             return Err(OpenError::Refused("the log is open with a store already"));
         }
-        if self.stays_given_up(engine)? {
-            end_with_engine(engine, self.data_dir.clone());
-            return Ok(());
-        }
-        self.finish_recovery(engine)?;
-        let wait = match checked {
-            Some(wait) => wait,
-            None if engine.partitions().is_empty()
-                && self.record()?.is_none()
-                && !self.has_committed()? =>
-            {
-                self.check_unused()?
+        let recorded = self.recorded()?;
+        let mut deadline = opening_deadline();
+        match recorded.state {
+            State::GivenUp if recorded.has_url(&self.url) => {
+                tracing::warn!(
+                    store = self.url,
+                    "the data directory has given this store up, and uploads nothing"
+                );
+                end_with_engine(engine, self.data_dir.clone());
+                return go_local(engine, &self.data_dir, &self.url);
             }
-            None => OPENING_WAIT_MAX,
-        };
+            // Another URL may lead to the same store.
+            State::GivenUp if self.holds_log().unwrap_or(false) => return Err(OpenError::Refused(FINAL)),
+            State::Recovering => {
+                self.finish_recovery(engine)?;
+                deadline = opening_deadline();
+            }
+            State::New if recorded.url.is_none() && engine.partitions().is_empty() => self.check_unused()?,
+            _ => {}
+        }
         end_with_engine(engine, self.data_dir.clone());
-        self.start_within(engine, wait)
+        self.start_by(engine, deadline)
     }
 
-    pub(super) fn record(&self) -> Result<Option<StoreRecord>, OpenError> {
-        StoreRecord::read(&self.data_dir).map_err(failed_at(self.data_dir.join(STORE_NAME)))
-    }
-
-    /// Whether the directory has committed to any store.
-    pub(super) fn has_committed(&self) -> Result<bool, OpenError> {
-        let folder = self.data_dir.join(MANIFEST_COPY);
-        last_copied(&folder).map(|last| last > 0).map_err(failed_at(folder))
-    }
-
-    /// The directory's copy of the remote manifest.
-    ///
-    /// # Errors
-    /// [`OpenError::Io`].
-    pub fn copy(&self) -> Result<Arc<dyn ObjectStore>, OpenError> {
-        let folder = self.data_dir.join(MANIFEST_COPY);
-        Ok(Arc::new(Folder::open_journaled(&folder).map_err(failed_at(folder))?))
-    }
-
-    /// Whether the log comes from a backup of release 0.2.0 or earlier, which does not record its store.
-    fn is_from_old_backup(&self, log: &Log) -> bool {
-        let is_tiered = |it: &thalweg::Partition| it.describe().wait().is_some_and(|info| info.config.tiered);
-        log.is_from_backup()
-            && !small_file::exists(&self.data_dir, MANIFEST_COPY)
-            && log.partitions().iter().any(is_tiered)
-    }
-
-    /// Records the URL at once, unless that would replace a store that the directory has used. In that case,
-    /// the tier records it when the new store has passed the checks.
-    fn record_first_store(&self, log: &Log) -> Result<Option<StoreRecord>, OpenError> {
-        let role = match self.record()? {
-            Some(found) if found.url == self.url || found.role == StoreRole::Copy => return Ok(Some(found)),
-            found if self.has_committed()? => return Ok(found),
-            None if self.is_from_old_backup(log) => StoreRole::Copy,
-            _ => StoreRole::Owner,
-        };
-        let record = StoreRecord { url: self.url.clone(), role };
-        record.write(&self.data_dir).map_err(failed_at(self.data_dir.join(STORE_NAME)))?;
-        Ok(Some(record))
+    /// Records the URL, unless that would replace a store that the directory has used. In that case, the tier
+    /// records it when the new store has passed the checks. Returns the directory's state.
+    pub(super) fn record_url(&self, log: &Log) -> Result<State, OpenError> {
+        let recorded = self.recorded()?;
+        if recorded.state == State::GivenUp {
+            go_local(log, &self.data_dir, &self.url)?;
+            resume_tiering(log, &self.data_dir)?;
+        } else if recorded.has_url(&self.url) {
+            return Ok(recorded.state);
+        } else if recorded.url.is_none() && is_old_backup(log, &self.data_dir) {
+            return self.advance(Event::OldBackup);
+        }
+        self.advance(Event::NewUrl)
     }
 
     /// Starts again after [`stop`](Self::stop), as the owner if the directory and the store agree on that.
@@ -186,33 +227,40 @@ impl Attachment {
     /// # Errors
     /// [`OpenError`], but never for the state of the store.
     pub fn start(&self, log: &Log) -> Result<(), OpenError> {
-        self.start_within(log, OPENING_WAIT_MAX)
+        self.start_by(log, opening_deadline())
     }
 
-    fn start_within(&self, log: &Log, wait: Duration) -> Result<(), OpenError> {
-        let record = self.record_first_store(log)?;
-        log.refuse_tiered_appends(record.as_ref().and_then(StoreRecord::refusal));
-        let is_copy = record.as_ref().is_some_and(|it| it.role == StoreRole::Copy);
-        if is_copy || !self.start_tier(log, record, wait)? {
+    fn start_by(&self, log: &Log, deadline: Instant) -> Result<(), OpenError> {
+        let state = self.record_url(log)?;
+        log.refuse_tiered_changes(state.refusal(self.recorded()?.url.as_ref().unwrap_or(&self.url)));
+        if !state.claims_store() || !self.start_tier(log, deadline)? {
             tracing::warn!("{}", log.tiered_refusal().unwrap_or_default());
-            attach_archive(log, &self.data_dir, &Source::Store(self.store.clone()).opener());
+            self.read_only(log);
         }
         Attachment::set(log, Some(self.clone()));
         Ok(())
     }
 
+    /// Lets a log without a tier read from the store.
+    pub(super) fn read_only(&self, log: &Log) {
+        attach_archive(log, &self.data_dir, &Source::Store(self.store.clone()).opener());
+    }
+
     /// Returns false if the store shows that the directory is not its owner.
-    fn start_tier(&self, log: &Log, record: Option<StoreRecord>, wait: Duration) -> Result<bool, OpenError> {
+    fn start_tier(&self, log: &Log, deadline: Instant) -> Result<bool, OpenError> {
         // The trial precedes the first commit, and the recording of any later URL.
-        let is_tried = record.is_some_and(|it| it.url == self.url) && self.has_committed()?;
-        let (url, data_dir) = (self.url.clone(), self.data_dir.clone());
-        let claim = Arc::new(Claim { log: log.clone(), data_dir, url, is_tried, wait });
-        let (store, ownership) = (self.store.clone(), Ownership::Claimed(claim.clone()));
-        match block_on(open_tier(log, store, Some(self.copy()?), self.config.clone(), ownership, None)) {
+        let recorded = self.recorded()?;
+        let is_tried =
+            recorded.has_url(&self.url) && matches!(recorded.state, State::Owner | State::Displaced);
+        let wait = deadline.saturating_duration_since(Instant::now());
+        let claim = Arc::new(Claim::new(log, is_tried, wait, self.recorder()));
+        let ownership = Ownership::Claimed(claim.clone());
+        let copy = Some(self.copy()?);
+        match block_on(open_tier(log, self.store.clone(), copy, self.config.clone(), ownership, None)) {
             Ok(tier) => embed(log, tier),
             Err(StartError::Tier(error)) if error.denies_ownership() => {
                 tracing::warn!(%error, "the store shows that this data directory is not its owner");
-                claim.lose();
+                claim.record(Verdict::Rejected);
                 return Ok(false);
             }
             Err(error) => return Err(error.into()),
@@ -220,34 +268,33 @@ impl Attachment {
         Ok(true)
     }
 
+    fn recorder(&self) -> Recorder {
+        let data_dir = self.data_dir.clone();
+        let url = self.url.clone();
+        Box::new(move |verdict| {
+            // A full disk must not keep a log from its store, which is what frees space.
+            if let Err(error) = record_verdict(&data_dir, &url, verdict) {
+                tracing::warn!(%error, "cannot update the file STORE; the next opening will retry");
+            }
+            match verdict {
+                Verdict::Accepted => None,
+                Verdict::Rejected => State::Displaced.refusal(&url),
+            }
+        })
+    }
+
     /// Ends the log's tier, if one runs, without a last upload.
     pub fn stop(&self, log: &Log) {
         stop_embedded(log);
     }
+}
 
-    /// Makes a log whose tier is [stopped](Self::stop) one without a store. It changes no partition's
-    /// settings, and nothing in the store.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The call may be repeated.
-    pub fn forget(&self, log: &Log) -> Result<(), OpenError> {
-        // An interrupted call must not leave an owner that seems never to have used its store. A full disk
-        // must not prevent the call, though.
-        drop(StoreRecord { url: self.url.clone(), role: StoreRole::Copy }.write(&self.data_dir));
-        let (root, copy) = (&self.data_dir, self.data_dir.join(MANIFEST_COPY));
-        let if_present = |removed: io::Result<()>| match removed {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        };
-        // The empty folder tells the directory from an old backup.
-        if_present(fs::remove_dir_all(&copy)).map_err(failed_at(copy)).and_then(|()| self.copy())?;
-        for path in [GARBAGE_NAME, STORE_NAME].map(|name| root.join(name)) {
-            if_present(fs::remove_file(&path)).map_err(failed_at(path))?;
-        }
-        fs::File::open(root).and_then(|it| it.sync_all()).map_err(failed_at(root.clone()))?;
-        attach_archive(log, &self.data_dir, &Source::Recorded.opener());
-        log.refuse_tiered_appends(None);
-        Attachment::set(log, None);
-        Ok(())
-    }
+fn record_verdict(data_dir: &Path, url: &str, verdict: Verdict) -> Result<(), OpenError> {
+    let event = match verdict {
+        Verdict::Accepted => Event::Accepted,
+        // Keep the record of another store, because this URL may be mistyped.
+        Verdict::Rejected if Recorded::read(data_dir)?.url.is_some_and(|own| own != url) => return Ok(()),
+        Verdict::Rejected => Event::Rejected,
+    };
+    advance(data_dir, url, event).map(drop)
 }

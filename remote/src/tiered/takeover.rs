@@ -1,16 +1,16 @@
 //! Makes a program's directory the owner of its store: by a takeover, or by a recovery if it is empty.
 
+use std::path::Path;
 use std::sync::Mutex;
 
+use thalweg::internal::LogExt;
 use thalweg::internal::superblock::SUPERBLOCK_NAME;
-use thalweg::internal::{LogExt, STORE_NAME, StoreRecord, StoreRole, attach_archive};
 use thalweg::{Config, Engine, Log};
 use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
 
-use super::give_up::{Former, GIVEN_UP_NAME};
-use super::{Attachment, BROKER_METADATA, MANIFEST_COPY, OpenError, failed_at, record_store};
-use crate::archive::view::Source;
+use super::state::{Event, FINAL, State};
+use super::{Attachment, BROKER_METADATA, MANIFEST_COPY, OpenError, failed_at, files, has_given_up};
 use crate::store::url::folder_of;
 use crate::store::{Failure, Operation, StoreError};
 use crate::threads::{Threads, block_on, in_context};
@@ -21,11 +21,7 @@ use crate::tier::manifest::versions::{VERSIONS, last_number, load};
 use crate::tier::recovery::accept::check_recoverable;
 use crate::tier::{Acceptance, Held, RecoverError, StartError, TierConfig, TierError};
 
-/// This file exists from the start of a recovery to its end.
-pub const RECOVERY_NAME: &str = "STORE-RECOVERY";
-/// This file lists the ranges lost in a takeover until a call has returned them. A repeated takeover could
-/// not compute them again.
-const LOSS_NAME: &str = "STORE-LOSS";
+pub(super) const NO_STORE: &str = "the log has no object store, or is closed";
 
 /// A log's extension, which is locked during a change of ownership.
 #[derive(Default)]
@@ -50,9 +46,14 @@ pub(super) struct Changing(pub Mutex<()>);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Each partition continues where it ends in the store, so offsets that were not uploaded are given out
-/// again. The records stay in the store. The directory is created with `config`, and may have another number
-/// of shards than its predecessor. That predecessor no longer owns the store, even if it still runs.
+/// Each partition continues where it ends in the store. The records stay in the store. The directory is
+/// created with `config`, and may have another number of shards than its predecessor.
+///
+/// If the predecessor has not closed its log, the recovery logs a warning, and waits. A predecessor that
+/// still runs stops its changes to tiered partitions at its next upload or check of the store, uploads the
+/// rest, and releases the store. If it stays silent for [`recovery_wait_ms`](TierConfig::recovery_wait_ms),
+/// by default two minutes, the offsets that it has not uploaded are given out again. Either way it no longer
+/// owns the store. If the recovery is cancelled while it waits, the predecessor goes on within about 20 s.
 ///
 /// A recovery that is interrupted goes on at the next opening with the store.
 ///
@@ -68,40 +69,76 @@ pub fn open_or_recover(config: Config, url: &str, tier: TierConfig) -> Result<En
 /// Call it if the directory is a copy or a restored backup, if another directory has taken its store, or if
 /// only an older or empty store is left. It does nothing for the owner of an intact store.
 ///
-/// The previous owner is fenced, even if it still runs, and can take the store back with this call. Each
-/// partition continues from the side that has more of it. If both have different records at an offset, the
-/// store's are kept, and the disk's are lost from there on. What the previous owner has not uploaded is
-/// unknown here, and those offsets are given out again. What a copy has trimmed leaves the store, and counts
-/// as lost.
+/// A takeover is a recovery that keeps the disk's copy where it can. The store decides which partitions
+/// exist, their settings and their starts, and the directory adds only the records after the store's end. A
+/// tiered partition that the store lacks may have been erased there. It becomes local, and
+/// [`upload`](crate::upload) and `close` fail until the program states `tiered` for it or deletes it. An
+/// empty store gets all tiered partitions, and one that is only older gets the directory's settings and
+/// starts.
 ///
-/// A partition of which the store has more, or other records, is created again. Its handles then fail with
-/// `NoSuchPartition`, so look it up again by its name. All other handles keep working.
+/// The previous owner is fenced at once, even if it still runs, and can take the store back with this call.
+/// What it has not uploaded is unknown here, and those offsets are given out again.
+///
+/// A partition may be created again, as when the store has more of it. Its handles then fail with
+/// `NoSuchPartition`, so look partitions up again by their names.
 ///
 /// # Errors
-/// [`OpenError`]; [`RecoverError::Unrelated`] if this log has records, and has never used the store. After a
-/// failure or a crash, call it again: the result includes what the earlier call has given up.
+/// [`RecoverError::WouldDrop`] if the store's records would replace some that only the disk has.
+/// [`RecoverError::Unrelated`] if this log has records, and has never used the store. Other [`OpenError`]s,
+/// as after [`give_up`](crate::give_up). After a failure or a crash, call it again: the result includes what
+/// the earlier call has lost.
 pub fn take_over(log: &Log) -> Result<Vec<Held>, OpenError> {
-    super::check_not_guest(log)?;
+    take_over_if(log, drops_nothing)
+}
+
+/// As [`take_over`], but it drops the records that only the disk has and that the store's replace. The result
+/// includes them.
+///
+/// # Errors
+/// As [`take_over`], except for [`RecoverError::WouldDrop`].
+pub fn take_over_accepting_loss(log: &Log) -> Result<Vec<Held>, OpenError> {
+    take_over_if(log, |_| Ok(()))
+}
+
+fn drops_nothing(plan: &Acceptance) -> Result<(), OpenError> {
+    match plan.dropped() {
+        [] => Ok(()),
+        dropped => Err(RecoverError::WouldDrop(dropped.to_vec()).into()),
+    }
+}
+
+fn take_over_if(
+    log: &Log,
+    confirm: fn(&Acceptance) -> Result<(), OpenError>,
+) -> Result<Vec<Held>, OpenError> {
+    check_may_change_store(log)?;
     let changing = log.extension::<Changing>();
     let _one_at_a_time = lock(&changing.0);
-    let attached = Attachment::of(log);
-    let attachment = attached.clone().or_else(|| Former::of(log)).filter(|_| log.ended().is_none());
-    let attachment = attachment.ok_or(OpenError::Refused("the log has no object store, or is closed"))?;
+    let Some(attachment) = Attachment::of(log) else {
+        return Err(OpenError::Refused(if has_given_up(log) { FINAL } else { NO_STORE }));
+    };
     attachment.holds_log()?;
-    if attached.is_some() && attachment.is_owner(log)? {
+    if attachment.is_owner(log)? {
         return attachment.take_loss();
     }
     // Neither an append nor retention may outdate the plan.
     attachment.stop(log);
-    log.refuse_tiered_appends(Some("the data directory is taking its object store over".into()));
-    attach_archive(log, &attachment.data_dir, &Source::Store(attachment.store.clone()).opener());
-    let taken = attachment.take(log, |_| Ok::<(), OpenError>(()));
-    if log.ended().is_none() && (attached.is_some() || attachment.record()?.is_some()) {
+    log.refuse_tiered_changes(Some("the data directory is taking its object store over".into()));
+    attachment.read_only(log);
+    let taken = attachment.take(log, confirm);
+    if log.ended().is_none() {
         attachment.start(log)?;
-    } else {
-        log.refuse_tiered_appends(None);
     }
-    taken.and_then(|()| attachment.take_loss())
+    taken?;
+    attachment.take_loss()
+}
+
+/// Returns the data directory of a log that is open for writing. A guest has no tier.
+pub(super) fn check_may_change_store(log: &Log) -> Result<&Path, OpenError> {
+    if log.is_guest() {
+        return Err(OpenError::Refused("only the owner of a shared log can change its object store"));
+    }
+    log.data_dir().filter(|_| log.ended().is_none()).ok_or(OpenError::Refused(NO_STORE))
 }
 
 /// Runs `work`, which may block on futures that need tokio.
@@ -122,17 +159,14 @@ impl Attachment {
         let is_new = !small_file::exists(&self.data_dir, SUPERBLOCK_NAME);
         let seen = is_new.then(|| self.has_log_to_recover()).transpose()?;
         let mut engine = open()?;
-        if self.is_unused(&engine)? && seen.map_or_else(|| self.has_log_to_recover(), Ok)? {
-            self.write_file(RECOVERY_NAME, &[])?;
-            self.disown()?;
+        // A start that was refused or killed may have left a log without partitions.
+        let may_recover =
+            engine.partitions().is_empty() && self.recorded()?.state.after(Event::Recover)?.is_some();
+        if may_recover && seen.map_or_else(|| self.has_log_to_recover(), Ok)? {
+            self.advance(Event::Recover)?;
         }
-        self.attach(&mut engine).map(|()| engine)
-    }
-
-    /// Whether the log is unused. A start that was refused or killed may have left such a log.
-    fn is_unused(&self, log: &Log) -> Result<bool, OpenError> {
-        let is_free = self.record()?.is_none_or(|it| it.role != StoreRole::Copy) && !self.has_committed()?;
-        Ok(is_free && log.partitions().is_empty() && !small_file::exists(&self.data_dir, GIVEN_UP_NAME))
+        self.attach(&mut engine)?;
+        Ok(engine)
     }
 
     fn has_log_to_recover(&self) -> Result<bool, OpenError> {
@@ -153,14 +187,17 @@ impl Attachment {
         root.of_name(BROKER_METADATA).is_none().ok_or(OpenError::Refused(reason))
     }
 
-    /// Carries out the recovery that this opening or an earlier one has begun, if there is one.
+    /// Carries out the recovery that this opening or an earlier one has begun.
     pub(super) fn finish_recovery(&self, log: &Log) -> Result<(), OpenError> {
-        if !small_file::exists(&self.data_dir, RECOVERY_NAME) {
-            return Ok(());
-        } else if !self.holds_log()? {
+        if !self.holds_log()? {
             return Err(RecoverError::Nothing(self.url.clone()).into());
         }
-        self.take(log, |_| Ok::<(), OpenError>(()))?;
+        with_runtime(|| {
+            let mut plan = self.plan(log)?;
+            drops_nothing(&plan)?;
+            block_on(plan.await_release(self.config.recovery_wait_ms))?;
+            self.carry_out(log, plan, drops_nothing)
+        })??;
         self.take_loss().map(drop)
     }
 
@@ -174,88 +211,71 @@ impl Attachment {
         }
         match check_owner(log) {
             Err(error @ TierError::Store(_)) => Err(error.into()),
-            checked => Ok(checked.is_ok()),
+            checked => Ok(checked.is_ok() && log.tiered_refusal().is_none()),
         }
     }
 
-    /// Makes the directory refuse tiered appends, also after a crash. With a loss to report, it must not
-    /// become the owner at its next opening, as a displaced directory does once the store agrees.
-    fn disown(&self) -> Result<(), OpenError> {
-        let is_copy = self.record()?.is_some_and(|it| it.role == StoreRole::Copy);
-        let has_loss = small_file::exists(&self.data_dir, LOSS_NAME);
-        let role = if is_copy || has_loss { StoreRole::Copy } else { StoreRole::Displaced };
-        let record = StoreRecord { url: self.url.clone(), role };
-        record.write(&self.data_dir).map_err(failed_at(self.data_dir.join(STORE_NAME)))
-    }
-
-    /// Takes the store for a log that runs no tier, if `confirm` accepts the plan. Call
-    /// [`take_loss`](Self::take_loss) next.
+    /// Takes the store for a log that runs no tier, if `confirm` accepts the plan. It is asked again if the
+    /// previous owner's last uploads change what the disk loses. Call [`take_loss`](Self::take_loss) next.
     ///
     /// # Errors
     /// That of `confirm`, or an [`OpenError`].
     pub fn take<E: From<OpenError> + Send>(
         &self,
         log: &Log,
-        confirm: impl FnOnce(&Acceptance) -> Result<(), E> + Send,
+        confirm: impl Fn(&Acceptance) -> Result<(), E> + Send,
     ) -> Result<(), E> {
-        with_runtime(|| {
-            let planning = Acceptance::new(log, self.store.clone(), self.copy()?, true);
-            let plan = block_on(planning).map_err(OpenError::from)?;
-            self.check_is_programs(&plan.root())?;
+        with_runtime(move || {
+            let plan = self.plan(log)?;
             confirm(&plan)?;
-            Ok(self.apply(log, plan)?)
+            self.carry_out(log, plan, confirm)
         })?
     }
 
-    fn apply(&self, log: &Log, mut plan: Acceptance) -> Result<(), OpenError> {
-        block_on(plan.fence())?;
-        if !plan.lost().is_empty() {
-            warn_of(plan.lost());
-            let mut lost =
-                [&self.read_file::<Vec<Held>>(LOSS_NAME)?.unwrap_or_default(), plan.lost()].concat();
-            lost.sort_by_key(|it| (it.partition.clone(), it.from, it.to));
-            lost.dedup();
-            self.write_file(LOSS_NAME, &serde_json::to_vec(&lost).expect("it is plain data"))?;
-        }
-        // An empty store replaces no partition, and would look like a missing mount to any but its owner.
+    fn plan(&self, log: &Log) -> Result<Acceptance, OpenError> {
+        let plan = block_on(Acceptance::new(log, self.store.clone(), self.copy()?, true))?;
+        self.check_is_programs(&plan.root())?;
         if plan.root().number > 0 {
-            self.disown()?;
+            self.recorded()?.state.after(Event::Takeover)?;
         }
-        block_on(plan.apply())?;
-        self.resume_tiering(log)?;
-        record_store(&self.data_dir, &self.url)?;
-        self.remove_file(RECOVERY_NAME)
+        Ok(plan)
     }
 
-    /// Returns the offsets that takeovers have given up since the last call.
+    fn carry_out<E: From<OpenError>>(
+        &self,
+        log: &Log,
+        mut plan: Acceptance,
+        confirm: impl Fn(&Acceptance) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let confirmed = plan.dropped().to_vec();
+        block_on(plan.fence()).map_err(OpenError::from)?;
+        if plan.dropped() != confirmed {
+            confirm(&plan)?;
+        }
+        Ok(self.apply(log, plan)?)
+    }
+
+    fn apply(&self, log: &Log, plan: Acceptance) -> Result<(), OpenError> {
+        if !plan.lost().is_empty() {
+            warn_of(plan.lost());
+            files::add_loss(&self.data_dir, plan.lost())?;
+        }
+        if plan.root().number > 0 {
+            self.advance(Event::Takeover)?;
+        } else if self.recorded()?.state == State::GivenUp {
+            // An empty store is a new one, whatever its URL. It replaces no partition.
+            self.record_url(log)?;
+        }
+        block_on(plan.apply())?;
+        self.advance(Event::Taken).map(drop)
+    }
+
+    /// Returns the offsets that takeovers have lost since the last call.
     ///
     /// # Errors
     /// [`OpenError::Io`].
     pub fn take_loss(&self) -> Result<Vec<Held>, OpenError> {
-        let lost = self.read_file(LOSS_NAME)?.unwrap_or_default();
-        self.remove_file(LOSS_NAME).map(|()| lost)
-    }
-
-    pub(super) fn read_file<T: serde::de::DeserializeOwned>(
-        &self,
-        name: &str,
-    ) -> Result<Option<T>, OpenError> {
-        let read = || Ok(serde_json::from_slice(&small_file::read(&self.data_dir, name)?)?);
-        small_file::exists(&self.data_dir, name)
-            .then(read)
-            .transpose()
-            .map_err(failed_at(self.data_dir.join(name)))
-    }
-
-    pub(super) fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
-        small_file::replace(&self.data_dir, name, bytes).map_err(failed_at(self.data_dir.join(name)))
-    }
-
-    pub(super) fn remove_file(&self, name: &str) -> Result<(), OpenError> {
-        let path = self.data_dir.join(name);
-        let remove =
-            || std::fs::remove_file(&path).and_then(|()| std::fs::File::open(&self.data_dir)?.sync_all());
-        if path.exists() { remove().map_err(failed_at(path.clone())) } else { Ok(()) }
+        files::take_loss(&self.data_dir)
     }
 }
 

@@ -165,7 +165,7 @@ fn a_close_fails_while_the_store_has_trimmed_records_or_a_deleted_partition() {
 }
 
 #[test]
-fn a_trim_without_the_store_reaches_it_later_unless_the_directory_is_a_copy() {
+fn a_trim_without_the_store_reaches_it_later_and_a_copy_refuses_it() {
     let (device, engine) = Device::in_outage();
     device.set_down(false);
     engine.close().unwrap();
@@ -176,8 +176,8 @@ fn a_trim_without_the_store_reaches_it_later_unless_the_directory_is_a_copy() {
     let engine = thalweg_remote::open(Config::small(&copy), &device.url()).unwrap();
     let p = engine.partition("p").unwrap();
     for start in [35, 140] {
-        p.trim(Offset(start)).wait().unwrap();
-        expect(&p, start..150);
+        assert!(p.trim(Offset(start)).wait().unwrap_err().to_string().contains("does not own"));
+        expect(&p, 0..150);
     }
     assert!(upload(&engine).is_err());
     drop(engine);

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use thalweg::internal::{StoreRecord, StoreRole, store_url};
 use thalweg::{AppendError, Config, Engine, Offset, PartitionConfig, Retention};
 use thalweg_remote::internal::tier::delete_unused;
-use thalweg_remote::internal::tiered::{Attachment, record_store};
+use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder};
 use thalweg_remote::tier::{Acceptance, TierError, recover};
-use thalweg_remote::{OpenError, attach_recorded, maintain, open_with, status, upload};
+use thalweg_remote::{OpenError, attach_recorded, give_up, maintain, open_with, status, take_over, upload};
 
 use crate::tier::embedded::{config, fill, hooked, offsets, opened, store, tiered, url};
 use crate::tier::trouble::Trouble;
@@ -25,6 +25,10 @@ fn open_at(data_dir: &Path, url: &str) -> Engine {
 
 fn cp(flags: &str, from: &Path, to: &Path) {
     assert!(Command::new("cp").arg(flags).args([from, to]).status().unwrap().success());
+}
+
+fn record_owner(data_dir: &Path, url: &str) {
+    StoreRecord { url: url.to_owned(), role: StoreRole::Owner }.write(data_dir).unwrap();
 }
 
 /// Everything below a folder, with the files' contents.
@@ -58,7 +62,7 @@ fn assert_owner(engine: Engine) {
 }
 
 #[track_caller]
-fn assert_refuses_appends(engine: &Engine) {
+fn assert_refuses_changes(engine: &Engine) {
     let [p, local] = ["p", "local"].map(|name| engine.partition(name).unwrap());
     let error = p.append_blocking("no").unwrap_err();
     assert!(
@@ -70,11 +74,27 @@ fn assert_refuses_appends(engine: &Engine) {
     let both = engine.append_atomic(vec![(local.clone(), "a".into()), (p, "b".into())]);
     assert_eq!(both.wait().unwrap_err(), error);
     assert_eq!(local.append_blocking("yes").unwrap().base_offset, end);
+
+    let p = engine.partition("p").unwrap();
+    let changes = [
+        p.trim(Offset(1)).wait().map(drop),
+        p.begin_at(Offset(1)).wait().map(drop),
+        p.configure(PartitionConfig::default().with_store_retention_bytes_max(Some(1))).wait().map(drop),
+        p.configure(PartitionConfig::default().with_tiered(false)).wait().map(drop),
+        local.configure(PartitionConfig::default().with_tiered(true)).wait().map(drop),
+        engine.create("new", PartitionConfig::default()).map(drop),
+        engine.delete("p").map(drop),
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        assert_eq!(change, Err(error.clone().into()), "change {index}");
+    }
+    engine.open_or_create("p", tiered()).unwrap();
+    local.trim(end).wait().unwrap();
 }
 
 #[track_caller]
 fn assert_not_owner(engine: &Engine) {
-    assert_refuses_appends(engine);
+    assert_refuses_changes(engine);
     let status = status(engine).unwrap();
     assert!(!status.is_owner && status.last_failure.unwrap().contains("does not own"));
     assert!(matches!(
@@ -113,17 +133,15 @@ fn a_copy_or_a_backup_reads_and_changes_nothing_in_the_store() {
         assert_not_owner(&engine);
         let p = engine.partition("p").unwrap();
         assert_eq!(offsets(&p), Vec::from_iter(0..20), "{name}");
-        p.trim(Offset(20)).wait().unwrap();
         engine.close().unwrap();
 
         let mut engine = Engine::open(Config::small(at(name)).with_shards(2)).unwrap();
-        assert_refuses_appends(&engine);
+        assert_refuses_changes(&engine);
         let copy = Arc::new(Folder::open_journaled(&at(name).join("history")).unwrap());
         let error = block_on(delete_unused(&engine, store(root), copy, &[], |_| ())).unwrap_err();
         assert!(error.to_string().contains("does not own"), "{error}");
         assert!(attach_recorded(&mut engine, asked()).unwrap());
         assert_not_owner(&engine);
-        engine.delete("p").unwrap();
         engine.close().unwrap();
     }
     assert_eq!(contents(&at("store")), before);
@@ -206,7 +224,7 @@ fn a_directory_whose_store_was_taken_keeps_its_records_and_remembers_in_an_outag
 
         trouble.set(Some(Failure::Refused));
         let engine = hooked(root, trouble, asked());
-        assert_refuses_appends(&engine);
+        assert_refuses_changes(&engine);
         let info = engine.partition("p").unwrap().info().wait().unwrap();
         assert!(info.local_start <= Offset(20) && info.log_end == Offset(30), "{info:?}");
         assert!(!status(&engine).unwrap().is_owner);
@@ -221,7 +239,7 @@ fn of_a_volume_and_its_snapshot_only_the_first_to_open_is_the_owner() {
     used(root).close().unwrap();
     cp("-a", &root.join("data"), &snapshot);
     // A snapshot of blocks has the inodes and birth times of its original.
-    record_store(&snapshot, &url(root)).unwrap();
+    record_owner(&snapshot, &url(root));
     opened(root).close().unwrap();
     assert_not_owner(&open_at(&snapshot, &url(root)));
     assert_owner(opened(root));
@@ -235,10 +253,9 @@ fn a_copy_that_takes_the_store_keeps_it_from_an_idle_original() {
     cp("-a", &root.join("data"), &copy);
     let (original, engine) = (opened(root), open_at(&copy, &url(root)));
     let attachment = Attachment::of(&engine).unwrap();
-    attachment.stop(&engine);
     let planning = Acceptance::plan(&engine, store(root), attachment.copy().unwrap());
     block_on(async { planning.await.unwrap().apply().await }).unwrap();
-    record_store(&copy, &url(root)).unwrap();
+    record_owner(&copy, &url(root));
     // The store is now one version ahead of the original, as it may be after a crash.
     original.partition("p").unwrap().append_blocking("late").unwrap();
     assert!(matches!(upload(&original), Err(TierError::NotOwner(_))));
@@ -247,15 +264,13 @@ fn a_copy_that_takes_the_store_keeps_it_from_an_idle_original() {
 }
 
 #[test]
-fn a_log_that_forgets_its_store_takes_appends_and_may_get_another() {
+fn a_log_that_gives_its_store_up_takes_appends_and_may_get_another() {
     let dir = new_folder();
     let (root, copy) = (dir.path(), dir.path().join("copy"));
     used(root).close().unwrap();
     cp("-a", &root.join("data"), &copy);
     let engine = open_at(&copy, &url(root));
-    let attachment = Attachment::of(&engine).unwrap();
-    attachment.stop(&engine);
-    attachment.forget(&engine).unwrap();
+    give_up(&engine).unwrap();
     assert_eq!((status(&engine), store_url(&copy).unwrap()), (None, None));
     fill(&engine.partition("p").unwrap(), 20..21);
     engine.close().unwrap();
@@ -312,4 +327,23 @@ fn an_opening_without_the_store_fails_its_close_only_for_new_tiered_records() {
     assert_eq!(append_to("local"), Ok(()));
     assert!(matches!(append_to("p"), Err(AppendError::NotUploaded(it)) if it.contains("without its store")));
     assert_owner(opened(dir.path()));
+}
+
+#[test]
+fn a_backup_of_release_0_2_0_refuses_changes_if_it_is_opened_without_its_url() {
+    let dir = new_folder();
+    let restored = dir.path().join("restored");
+    used(dir.path()).backup(dir.path().join("backup")).wait().unwrap();
+    thalweg::restore(dir.path().join("backup"), &restored).unwrap();
+    fs::remove_file(restored.join("STORE")).unwrap();
+    let mut engine = Engine::open(Config::small(&restored).with_shards(2)).unwrap();
+    assert!(!attach_recorded(&mut engine, asked()).unwrap());
+    let error = engine.partition("p").unwrap().append_blocking("no").unwrap_err();
+    assert!(matches!(&error, AppendError::NotOwner(it) if it.contains("the store's URL")), "{error}");
+    engine.partition("local").unwrap().append_blocking("yes").unwrap();
+    engine.close().unwrap();
+
+    let engine = open_at(&restored, &url(dir.path()));
+    take_over(&engine).unwrap();
+    assert_owner(engine);
 }

@@ -15,13 +15,17 @@ use thalweg_remote::internal::tiered::Attachment;
 use thalweg_remote::store::{Failure, Folder, StoreError, StoreFuture};
 use thalweg_remote::subscriptions::Cursors;
 use thalweg_remote::tier::{Held, RecoverError};
-use thalweg_remote::{OpenError, give_up, open_or_recover, open_with, status, take_over, upload};
+use thalweg_remote::{
+    OpenError, give_up, open_or_recover, open_with, status, take_over, take_over_accepting_loss, upload,
+};
 
 use crate::tier::owning::copy_folder;
 use crate::tier::truth::names;
 use crate::tier::world::{asked, new_folder};
 
+mod deciding;
 mod recovering;
+mod releasing;
 
 /// Data directories and stores, by name.
 struct Site(TempDir);
@@ -117,6 +121,14 @@ fn held(partition: &str, offsets: Range<u64>) -> Held {
     Held { partition: partition.to_owned(), from: Offset(offsets.start), to: Offset(offsets.end) }
 }
 
+/// The records that keep a takeover from going on.
+fn would_drop(log: &Log) -> Vec<Held> {
+    match take_over(log) {
+        Err(OpenError::Recover(RecoverError::WouldDrop(dropped))) => dropped,
+        other => panic!("{other:?}"),
+    }
+}
+
 fn is_refused(log: &Log) -> bool {
     matches!(log.partition("p").unwrap().append_blocking("x"), Err(AppendError::NotOwner(_)))
 }
@@ -201,14 +213,18 @@ fn only_the_records_that_differ_are_lost_also_after_a_failure_at_any_request() {
         thalweg::restore(site.path("later"), site.path(&data)).unwrap();
         let engine = site.flaky(&data, &left).open(|| Engine::open(Config::small(site.path(&data)))).unwrap();
         left.store(requests, Ordering::SeqCst);
-        if let Ok(lost) = take_over(&engine) {
+        if let Ok(lost) = take_over_accepting_loss(&engine) {
             assert_eq!(lost, [held("p", 5..8)]);
             break;
         }
         assert!(is_refused(&engine));
         drop(engine);
         let engine = site.open(&data);
-        assert_eq!(take_over(&engine).unwrap(), [held("p", 5..8)], "after {requests} requests");
+        assert_eq!(
+            take_over_accepting_loss(&engine).unwrap(),
+            [held("p", 5..8)],
+            "after {requests} requests"
+        );
         assert_eq!(take_over(&engine).unwrap(), []);
         append(&engine, "p", "b", 7..8);
         assert_eq!(read(&engine, "p"), (0, "aaaaaaab".to_owned()));
@@ -227,51 +243,15 @@ fn a_displaced_directory_with_a_loss_stays_refused_until_a_call_has_returned_tha
         let open = || Engine::open(Config::small(site.path("data")));
         let engine = site.flaky("data", &left).open(open).unwrap();
         left.store(requests, Ordering::SeqCst);
-        if let Ok(lost) = take_over(&engine) {
+        if let Ok(lost) = take_over_accepting_loss(&engine) {
             assert_eq!(lost, [held("p", 1..2)]);
             break;
         }
         drop(engine);
         let engine = site.open("data");
         assert!(is_refused(&engine), "after {requests} requests");
-        assert_eq!(take_over(&engine).unwrap(), [held("p", 1..2)]);
+        assert_eq!(take_over_accepting_loss(&engine).unwrap(), [held("p", 1..2)]);
         assert_eq!(read(&engine, "p"), (0, "abb".to_owned()));
-    }
-}
-
-#[test]
-fn the_trim_of_a_copy_survives_a_takeover_which_names_it() {
-    let site = Site::new();
-    site.run("data", "a", 0..3);
-    site.copy("data", "taking");
-    site.copy("data", "leaving");
-    site.run("data", "b", 3..5);
-    let [taking, leaving] = ["taking", "leaving"].map(|name| site.open(name));
-    for engine in [&taking, &leaving] {
-        engine.partition("p").unwrap().trim(Offset(2)).wait().unwrap();
-    }
-    assert_eq!((give_up(&leaving).unwrap(), take_over(&taking).unwrap()), (vec![], vec![held("p", 0..2)]));
-    assert_eq!(read(&taking, "p"), (2, "abb".to_owned()));
-}
-
-#[test]
-fn records_that_the_other_sides_trim_covers_are_named_as_lost() {
-    for trimming in ["first", "second"] {
-        let site = Site::new();
-        site.run("first", "a", 0..3);
-        site.run_offline("first", "a", 3..8);
-        let second = site.recover("second", 1);
-        append(&second, "p", "b", 3..5);
-        let first = site.open("first");
-        let trimmed = if trimming == "first" { &first } else { &second };
-        trimmed.partition("p").unwrap().trim(Offset(5)).wait().unwrap();
-        second.close().unwrap();
-
-        assert_eq!(take_over(&first).unwrap(), [held("p", 3..5)], "the {trimming} directory has trimmed");
-        append(&first, "p", "c", 8..9);
-        upload(&first).unwrap();
-        assert!(read(&first, "p").1.ends_with("aaac"));
-        first.close().unwrap();
     }
 }
 
@@ -291,14 +271,15 @@ fn an_older_or_emptied_store_is_taken_with_the_records_on_disk() {
     engine.partition("p").unwrap().trim_local(Offset(5)).wait().unwrap();
     engine.close().unwrap();
 
-    // An empty directory may be a missing mount, so it takes both calls.
+    // An empty directory may be a missing mount, so the log gives it up, and gets another.
     fs::remove_dir_all(site.path("store")).unwrap();
     let engine = site.open("data");
     assert!(take_over(&engine).unwrap_err().to_string().contains("give_up"));
     assert_eq!(give_up(&engine).unwrap(), [held("p", 4..5)]);
-    take_over(&engine).unwrap();
     append(&engine, "p", "b", 6..7);
     engine.close().unwrap();
+    site.open_on("data", "second").close().unwrap();
+    site.copy("second", "store");
     assert_eq!(read(&site.recover("last", 1), "p"), (5, "ab".to_owned()));
 }
 
@@ -346,11 +327,17 @@ fn a_copy_that_gives_up_is_local_at_every_start_until_it_gets_a_new_store() {
     engine.open_or_create("p", tiered).unwrap();
     append(&engine, "p", "b", 5..6);
     append(&engine, "new", "b", 0..1);
+    engine.partition("new").unwrap().configure(PartitionConfig::default().with_tiered(false)).wait().unwrap();
+    // The program's retention is meant for the disk, so it must not come to delete records.
+    engine.open_or_create("p", tiered.with_retention_age_max_ms(Some(1))).unwrap();
+    assert!(take_over(&engine).unwrap_err().to_string().contains("final"));
     assert!(status(&engine).is_none() && !settings(&engine, "p").tiered && !settings(&engine, "keys").tiered);
     assert_eq!(settings(&engine, "p").retention, at_first[0].store_retention);
     engine.close().unwrap();
     assert_eq!(site.objects(), before);
     site.run("data", "a", 4..5);
+    let respelled = open_with(Config::small(site.path("copy")), &site.url("store/"), asked());
+    assert!(respelled.unwrap_err().to_string().contains("final"));
 
     let engine = site.open_on("copy", "second");
     assert_eq!(["p", "keys", "local"].map(|name| settings(&engine, name)), at_first);
@@ -368,7 +355,9 @@ fn records_stay_on_disk_while_the_store_is_seen_to_be_older() {
     site.copy("older", "store");
     let local_start = |engine: &Engine| engine.partition("p").unwrap().describe().wait().unwrap().local_start;
     let engine = site.open("data");
-    engine.open_or_create("p", PartitionConfig::default().with_retention_bytes_max(Some(1))).unwrap();
+    engine
+        .open_or_create("p", PartitionConfig::default().with_tiered(true).with_retention_bytes_max(Some(1)))
+        .unwrap();
     // A close applies the retention.
     engine.close().unwrap_err();
     let engine = site.open("data");

@@ -43,6 +43,7 @@ pub(crate) fn small() -> TierConfig {
         cache_bytes: 4 << 20,
         gc_grace_ms: 0,
         merge_fan_in: 4,
+        recovery_wait_ms: 0,
         ..TierConfig::default()
     }
 }

@@ -18,7 +18,7 @@ use crate::mailbox::atomic::AtomicRequest;
 use crate::mailbox::chain::{Guard, Place};
 use crate::mailbox::fetch::{Found, ReadFrom};
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, TrimKind};
+use crate::mailbox::request::{AppendReply, AppendRequest, ControlError, Requester, TrimKind};
 use crate::mailbox::slot::Slot;
 
 pub(super) type Replying = BoxFuture<'static, Reply>;
@@ -41,11 +41,11 @@ pub(super) fn execute(log: &Log, call: Call, place: Option<Place>) -> Replying {
         Call::Find(name) => ready(names(Vec::from_iter(log.partition(&name)))).boxed(),
         Call::List => ready(names(log.partitions())).boxed(),
         Call::Create(name, settings, shard) => {
-            let creating = log.start_create_as(&name, *settings, shard);
+            let creating = log.start_create_as(&name, *settings, shard, Requester::Program);
             creating.map(|created| Reply::Changed(created.map(|partition| partition.id))).boxed()
         }
         Call::Delete(name, id) => match log.partition(&name).ok().filter(|partition| partition.id == id) {
-            Some(partition) => log.delete_found(partition).map(Reply::Changed).boxed(),
+            Some(partition) => log.delete_found(partition, Requester::Program).map(Reply::Changed).boxed(),
             None => ready(Reply::Changed(Err(ControlError::NoSuchPartition(format!("{name:?}"))))).boxed(),
         },
         Call::Trim(id, offset, kind) => {

@@ -117,7 +117,7 @@ impl Task {
                 let call = Call::Fetch(SentFetch::of(&request));
                 Task::Call(Box::new(Asked { call, directory: None, responder: Some(Box::new(request)) }))
             }
-            Request::Control(ControlRequest { control, trim, change, reply: Some(reply) }) => {
+            Request::Control(ControlRequest { control, trim, change, reply: Some(reply), .. }) => {
                 let call = match (*control, change.as_deref()) {
                     (Control::Trim { partition, log_start }, _) => Call::Trim(partition, log_start, trim),
                     (Control::Configure { partition, .. }, Some(SettingsChange::Configure(config))) => {

@@ -14,7 +14,7 @@ use thalweg::detail::FileNumber;
 use thalweg::internal::{CLOSE_WORK_TIME, LogExt};
 use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Tier;
 use super::completeness::Durable;
@@ -24,6 +24,8 @@ use crate::tier::maintenance::task::Job;
 
 /// Without a timeout, a pass has this long in all to complete the rewrite that it has begun.
 const PASS_TIME_MAX: Duration = Duration::from_mins(1);
+/// How long a close that has uploaded everything waits for its last request.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a close checks its timeout.
 const RECHECK: Duration = Duration::from_millis(100);
 
@@ -36,10 +38,19 @@ struct Note {
 }
 
 /// A run of a log with a store.
-pub(super) struct Run {
+pub(crate) struct Run {
     pub log: Log,
     pub data_dir: PathBuf,
     pub opened_at: Instant,
+}
+
+/// Spares a recovery the wait for this owner. A failure costs only that wait.
+async fn release(tier: &Tier) {
+    let Some(manifest) = tier.manifest.upgrade() else { return };
+    let marking = async { manifest.lock().await.mark_released().await };
+    if let Ok(Err(error)) = timeout(RELEASE_TIMEOUT, marking).await {
+        tracing::debug!(%error, "cannot mark the object store as released");
+    }
 }
 
 impl Run {
@@ -61,7 +72,14 @@ impl Run {
         if let Some(reason) = reason {
             stored.map_err(|missing| format!("{missing}; {reason}"))?;
         } else {
-            self.maintain(tier, timed_out).await;
+            let has_time = tokio::select! {
+                biased;
+                () = release(tier) => true,
+                () = &mut timed_out => false,
+            };
+            if has_time {
+                self.maintain(tier, timed_out).await;
+            }
             stored?;
         }
         durable.check_decided().map_err(|error| error.to_string())

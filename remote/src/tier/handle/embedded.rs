@@ -1,57 +1,23 @@
 //! The tier that an engine owns, and the calls that reach it through the log.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::{LogExt, OwnedTier, StoreRecord, StoreRole, own_tier};
-use thalweg::{AppendError, Engine, Log};
+use thalweg::internal::LogExt;
+use thalweg::{AppendError, Log};
 use thalweg_io::mutex::lock;
 use thalweg_io::signals;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
 use super::Tier;
 use super::closing::Run;
 use super::completeness::Durable;
 use super::stall::stalled;
-use crate::store::ObjectStore;
 use crate::threads::block_on;
 use crate::tier::commands::Job;
-use crate::tier::config::TierConfig;
 use crate::tier::error::{TierError, not_uploaded};
 use crate::tier::maintenance::task as maintenance;
-use crate::tier::manifest::local_copy::{MANIFEST_COPY, read_copied};
 use crate::tier::status::TierStatus;
 use crate::tier::upload::backlog::measure;
-
-/// A data directory, and the store that a program gives it.
-#[derive(Clone)]
-pub struct Attachment {
-    /// The store's URL, as the directory records it.
-    pub url: String,
-    /// The store.
-    pub store: Arc<dyn ObjectStore>,
-    /// The settings of the tier.
-    pub config: TierConfig,
-    /// The absolute path of the data directory.
-    pub data_dir: PathBuf,
-}
-
-/// A log's extension.
-#[derive(Default)]
-struct Attached(Mutex<Option<Attachment>>);
-
-impl Attachment {
-    /// The attachment of an open log, if it has a store.
-    #[must_use]
-    pub fn of(log: &Log) -> Option<Attachment> {
-        lock(&log.extension::<Attached>().0).clone()
-    }
-
-    pub(crate) fn set(log: &Log, attachment: Option<Attachment>) {
-        *lock(&log.extension::<Attached>().0) = attachment;
-    }
-}
 
 /// A log's extension. Callers only borrow the tier, so that none keeps it running after the engine.
 #[derive(Default)]
@@ -65,16 +31,9 @@ fn with_tier<T>(log: &Log, ask: impl FnOnce(&Tier) -> T) -> Option<T> {
     lock(&log.extension::<Running>().0).as_ref().map(ask)
 }
 
-/// Whether the directory owns its store, the upload backlog, the counters and the last error of a log that
-/// was [opened](crate::open) with a store. None if it has no store, or is closed. It sends no request, and
-/// the backlog is up to 2 s old. A directory that was not the owner at its opening has no counters.
-#[must_use]
-pub fn status(log: &Log) -> Option<TierStatus> {
-    let of_reader =
-        || Some(TierStatus { store: Attachment::of(log)?.store.url().to_owned(), ..Default::default() });
-    let status = with_tier(log, Tier::status).or_else(of_reader)?;
-    let Some(reason) = log.tiered_refusal() else { return Some(TierStatus { is_owner: true, ..status }) };
-    Some(TierStatus { is_owner: false, fenced: true, last_failure: Some(reason.to_string()), ..status })
+/// None unless the log runs a tier.
+pub(crate) fn embedded_status(log: &Log) -> Option<TierStatus> {
+    with_tier(log, Tier::status)
 }
 
 /// Turns every error that shows that the directory does not own its store into `NotOwner`.
@@ -135,12 +94,6 @@ pub(crate) fn check_owner(log: &Log) -> Result<(), TierError> {
     block_on(uploader.submit(Job::CheckOwner))
 }
 
-/// Makes the engine's close end the tier that its log has by then.
-pub(crate) fn end_with_engine(engine: &mut Engine, data_dir: PathBuf) {
-    let log = engine.log().clone();
-    own_tier(engine, Box::new(Run { log, data_dir, opened_at: Instant::now() }));
-}
-
 /// Hands a tier that has just started to its log.
 pub(crate) fn embed(log: &Log, tier: Tier) {
     let (measured, shared) = (log.clone(), tier.shared.clone());
@@ -165,35 +118,13 @@ fn drop_and_wait(tier: impl Send + 'static) {
     }
 }
 
-impl Run {
-    /// Without a tier, a close fails if the directory has appended records that it never uploaded. Those of a
-    /// copy are its original's to upload.
-    fn check_without_tier(&self) -> Result<(), Arc<str>> {
-        let record = StoreRecord::read(&self.data_dir).map_err(|error| error.to_string())?;
-        if record.is_none_or(|it| it.role == StoreRole::Copy) {
-            return Ok(());
-        }
-        let known = read_copied(&self.data_dir.join(MANIFEST_COPY)).unwrap_or_default();
-        let mut on_disk =
-            (0..self.log.shards()).flat_map(|it| self.log.untiered(it).wait().unwrap_or_default());
-        if on_disk.all(|it| known.of_id(it.partition).is_some_and(|entry| entry.end() >= it.to)) {
-            return Ok(());
-        }
-        Err(self.log.tiered_refusal().unwrap_or_else(|| TierError::Stopped.to_string().into()))
-    }
-}
-
-impl OwnedTier for Run {
-    fn close(self: Box<Self>) -> Result<(), Arc<str>> {
-        Attachment::set(&self.log, None);
-        let Some(tier) = lock(&self.log.extension::<Running>().0).take() else {
-            return self.check_without_tier();
-        };
-        let (tier, log) = (Arc::new(tier), self.log.clone());
-        let closing = tier.clone();
-        let closed = block_on(tier.on_own_threads(async move { self.finish(&closing).await }));
-        drop_and_wait(tier);
-        let closed = closed.unwrap_or_else(|| Err("the uploads were interrupted".to_owned()));
-        closed.map_err(|reason| log.tiered_refusal().unwrap_or_else(|| reason.into()))
-    }
+/// Makes the last upload, and ends the log's tier. None if it has none.
+pub(crate) fn close_embedded(run: Run) -> Option<Result<(), Arc<str>>> {
+    let log = run.log.clone();
+    let tier = Arc::new(lock(&log.extension::<Running>().0).take()?);
+    let closing = tier.clone();
+    let closed = block_on(tier.on_own_threads(async move { run.finish(&closing).await }));
+    drop_and_wait(tier);
+    let closed = closed.unwrap_or_else(|| Err("the uploads were interrupted".to_owned()));
+    Some(closed.map_err(|reason| log.tiered_refusal().unwrap_or_else(|| reason.into())))
 }

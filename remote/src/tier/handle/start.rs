@@ -11,6 +11,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 
 use super::Tier;
+use super::release::answer_recoveries;
 use crate::reservation::Reservation;
 use crate::store::{CONCURRENT_REQUESTS, Deleter, ObjectStore};
 use crate::threads::{Threads, block_on};
@@ -115,6 +116,9 @@ fn spawn_tasks(
     tasks.spawn(cx.shared.pace.progress.watch(Uploader::new(cx.clone()).run(uploads)));
     tasks.spawn(serve_erasures(cx.clone(), maintainer));
     tasks.spawn(Maintainer::new(cx.clone()).run(passes));
+    if let Some(claim) = &cx.shared.claim {
+        tasks.spawn(answer_recoveries(cx.clone(), claim.clone()));
+    }
     tasks
 }
 
@@ -227,7 +231,7 @@ impl Tier {
         };
         let as_whom = (owner, takes_over, roles.is_some());
         let (mut manifest, trouble) = match (&claim, copy) {
-            (Some(claim), Some(copy)) => ManifestLog::open_claimed(store.clone(), copy, claim).await?,
+            (Some(claim), Some(copy)) => ManifestLog::open_claimed(&store, copy, claim, &config).await?,
             (_, copy) => (open_manifest(&log, &store, copy, as_whom, check).await?, None),
         };
         let started_offline = !manifest.has_met_store();

@@ -7,6 +7,8 @@ mod opening;
 
 use std::sync::Arc;
 
+use tokio::sync::Notify;
+
 pub(crate) use self::opening::{OPENING_WAIT_MAX, within};
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, edit_name};
@@ -18,9 +20,10 @@ use super::repair::load_with_copy;
 use super::root::SharedCatalog;
 use super::snapshot;
 use super::version::{Body, Header, Version};
-use super::versions::{Loaded, Stored, last_number, load, load_with_versions, numbers_after};
+use super::versions::{Loaded, Stored, VERSIONS, last_number, load, load_with_versions, number_of};
 use crate::store::{Failure, OBJECT_BYTES_MAX, ObjectStore, PutOutcome, put_if_absent};
 use crate::tier::error::TierError;
+use crate::tier::requests::REQUESTS;
 use crate::tier::starts::StartGuard;
 
 /// Most versions between two snapshots, for each `ROOT_BYTES_USUAL` of the root.
@@ -51,6 +54,8 @@ pub(crate) struct ManifestLog {
     pub(super) copy: Option<CatalogCopy>,
     /// For the tier of an exclusive owner.
     guard: Option<StartGuard>,
+    /// For a program: notified when a check finds a recovery's request.
+    request_seen: Option<Arc<Notify>>,
     pub(crate) owner: u128,
     /// Whether another directory's manifest may be taken over.
     takes_over: bool,
@@ -149,13 +154,21 @@ impl ManifestLog {
     /// [`TierError::Fenced`], and others.
     pub(crate) async fn check_owner(&self) -> Result<(), TierError> {
         let number = self.catalog.read().number;
-        self.check_last(number).await
+        self.check_last(number).await.map(drop)
     }
 
     /// Checks that there is no version after `number`. Testing only the next number is not enough: a new
-    /// owner eventually deletes its old versions.
-    async fn check_last(&self, number: u64) -> Result<(), TierError> {
-        let Some(next) = numbers_after(&*self.store, number, 1).await?.pop() else { return Ok(()) };
+    /// owner eventually deletes its old versions. Returns whether the store has a recovery's request.
+    async fn check_last(&self, number: u64) -> Result<bool, TierError> {
+        let Some(first) = self.store.list(VERSIONS, &edit_name(number), 1).await?.pop() else {
+            return Ok(false);
+        };
+        let Some(next) = number_of(&first.name) else {
+            if let Some(request_seen) = &self.request_seen {
+                request_seen.notify_one();
+            }
+            return Ok(first.name.starts_with(REQUESTS));
+        };
         match Stored::read(&*self.store, next).await {
             Ok(theirs) => Err(self.lost_to(&theirs)),
             // The new owner has just deleted that version.

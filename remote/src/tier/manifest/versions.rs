@@ -54,6 +54,11 @@ pub(super) async fn read_all(store: &dyn ObjectStore, numbers: Range<u64>) -> Re
     stream::iter(reads).buffered(CONCURRENT_REQUESTS).try_collect().await
 }
 
+/// None for an object that is not a version.
+pub(super) fn number_of(name: &str) -> Option<u64> {
+    name.strip_prefix(VERSIONS)?.parse().ok()
+}
+
 /// The numbers of the versions after `known`, in order.
 pub(crate) async fn numbers_after(
     store: &dyn ObjectStore,
@@ -61,7 +66,7 @@ pub(crate) async fn numbers_after(
     max: usize,
 ) -> Result<Vec<u64>, StoreError> {
     let listed = store.list(VERSIONS, &edit_name(known), max).await?;
-    Ok(listed.iter().filter_map(|it| it.name.strip_prefix(VERSIONS)?.parse().ok()).collect())
+    Ok(listed.iter().filter_map(|it| number_of(&it.name)).collect())
 }
 
 /// The last version in a store.

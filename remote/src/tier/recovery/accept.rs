@@ -1,7 +1,8 @@
 //! Makes a data directory the owner of a store, after either has gone back to an older copy, or another
 //! directory has had the store. A recovery is the case of an empty directory.
 //!
-//! A partition continues from the side that has more of it. If the two have different records at one offset,
+//! In a program's takeover, the store [decides](super::decide), unless it is the older side. Otherwise a
+//! partition continues from the side that has more of it. If the two have different records at one offset,
 //! the store's count. The manifest changes after the directory, and the start is recorded last, so the log is
 //! refused until then, and the steps can be repeated after a crash.
 
@@ -10,13 +11,14 @@ use std::ops::Range;
 use std::sync::{Arc, RwLockReadGuard};
 
 use futures_util::{StreamExt, stream};
-use thalweg::internal::record::cut_before;
-use thalweg::internal::{LogExt, PartitionExt, RemoteFrom, StoreRecord, StoreRole};
-use thalweg::{
-    BatchView, ControlError, FetchOptions, Log, Offset, Partition, PartitionId, PartitionInfo, Retention,
-};
+use thalweg::internal::{LogExt, PartitionExt, StoreRecord, StoreRole};
+use thalweg::{ControlError, Log, Offset, Partition, PartitionId, Retention};
 
+use super::compare::{Comparison, Pair};
+use super::decide::Sides;
+use super::error::RecoverError;
 use super::inspect::Held;
+use super::waiting::await_release;
 use crate::store::ObjectStore;
 use crate::tier::cursors::restore_cursors;
 use crate::tier::error::TierError;
@@ -25,7 +27,7 @@ use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::index::Index;
 use crate::tier::manifest::log::{ManifestLog, fenced};
 use crate::tier::manifest::versions::{VERSIONS, load};
-use crate::tier::read::ranges::batches_before;
+use crate::tier::requests;
 use crate::tier::restored::allow_store;
 use crate::tier::roles::OBJECT_WAL_OWNER;
 use crate::tier::starts::Starts;
@@ -33,37 +35,8 @@ use crate::tier::starts::Starts;
 /// Partitions that are created at once, so that they share their syncs.
 const CREATIONS_MAX: usize = 256;
 
-/// Why a recovery or a takeover failed.
-#[derive(Debug, thiserror::Error)]
-pub enum RecoverError {
-    /// The log already has partitions.
-    #[error("the data directory already has {0} partitions: recover into a new one")]
-    NotEmpty(usize),
-    /// The store has no remote manifest.
-    #[error("{0}: the store contains no tiered data; check the URL and its prefix")]
-    Nothing(String),
-    /// The store holds a log that this one has never been part of, and this one has records.
-    #[error(
-        "{0} holds another log, and this data directory has never written there; nothing was changed. Check \
-         the URL. To keep this directory's records, call `give_up` (in Python and C: `give_up_store`), and \
-         open it with a new prefix. To resume the store's log instead, open an empty directory with `recover`"
-    )]
-    Unrelated(String),
-    /// The store failed, or its manifest cannot be used.
-    #[error(transparent)]
-    Tier(#[from] TierError),
-    /// The log could not create or change a partition.
-    #[error("cannot set up partition {name}: {source}")]
-    Create {
-        /// The partition.
-        name: String,
-        /// The log's error.
-        source: ControlError,
-    },
-}
-
 /// The plan to go on with a log and a store, of which one is an older copy. No [`Tier`](crate::tier::Tier)
-/// may run on either. Partitions that the store has never had are left as they are.
+/// may run on either.
 pub struct Acceptance {
     log: Log,
     store: Arc<dyn ObjectStore>,
@@ -73,18 +46,45 @@ pub struct Acceptance {
     known: Catalog,
     /// The directory's trims that the store may lack. Trimmed records are no loss.
     trims: BTreeMap<PartitionId, Offset>,
-    /// Whether the directory is a copy. Its trims may have been a test, so they do count as a loss.
-    is_copy: bool,
     /// Whether the store may be empty, or have another owner, which may still run.
     is_takeover: bool,
     is_directory_older: bool,
     is_store_older: bool,
+    /// See [`Sides::has_original`].
+    has_original: bool,
+    pub(super) steps: Steps,
+}
+
+/// What a plan changes, and what that loses.
+#[derive(Default)]
+pub(super) struct Steps {
     lost: Vec<Held>,
+    /// The part of `lost` that only the disk has.
+    dropped: Vec<Held>,
     changes: Vec<Change>,
     /// The numbers of the entries that leave the manifest.
-    dropped: BTreeSet<u32>,
+    removed: BTreeSet<u32>,
     /// The partitions that start again on disk where they end in the store.
-    pub(super) replaced: Vec<PartitionEntry>,
+    pub replaced: Vec<PartitionEntry>,
+    /// The partitions that stay on disk, and take the settings and the start of their entries.
+    following: Vec<(Partition, TieredPartition)>,
+    /// The tiered partitions that the store lacks, each with its total retention.
+    undecided: Vec<(Partition, Retention)>,
+}
+
+impl Steps {
+    fn lose(&mut self, partition: &str, from: Offset, to: Offset) {
+        if from < to {
+            self.lost.push(Held { partition: partition.to_owned(), from, to });
+        }
+    }
+
+    fn drop_from_disk(&mut self, partition: &str, Range { start: from, end: to }: Range<Offset>) {
+        if from < to {
+            self.dropped.push(Held { partition: partition.to_owned(), from, to });
+        }
+        self.lose(partition, from, to);
+    }
 }
 
 impl Acceptance {
@@ -135,36 +135,54 @@ impl Acceptance {
             checked => checked.map(|()| (false, false))?,
         };
         let record = log.data_dir().and_then(|it| StoreRecord::read(it).ok()).flatten();
+        let is_copy = record.is_some_and(|it| it.role == StoreRole::Copy);
+        let is_others = is_foreign && root.owner != !identity;
         let mut plan = Acceptance {
             is_directory_older: is_superseded || is_foreign || root.number > known.number,
             is_store_older: is_stale || root.number < known.number,
+            // A backup has no copy of the manifest.
+            has_original: known.number == 0 || (is_copy && !is_others),
             log: log.clone(),
             store,
             starts,
             manifest,
             known,
             trims: log.pending_trims().await,
-            is_copy: record.is_some_and(|it| it.role == StoreRole::Copy),
             is_takeover,
-            lost: Vec::new(),
-            changes: Vec::new(),
-            dropped: BTreeSet::new(),
-            replaced: Vec::new(),
+            steps: Steps::default(),
         };
         plan.compare_all().await?;
         Ok(plan)
     }
 
+    /// Such a store is an old copy, and the directory knows what was decided later.
+    fn is_only_store_older(&self) -> bool {
+        self.is_store_older && !self.is_directory_older
+    }
+
     async fn compare_all(&mut self) -> Result<(), TierError> {
-        (self.lost, self.changes, self.dropped, self.replaced) = Default::default();
+        self.steps = Steps::default();
         let root = self.root().clone();
-        let index = Index::new(self.store.clone(), self.manifest.catalog().clone(), 1 << 20);
+        let store = self.store.clone();
+        let index = Index::new(store.clone(), self.manifest.catalog().clone(), 1 << 20);
         for entry in root.partitions.values() {
+            let meta = &entry.meta;
             // A deleted partition's entry stays for a while, even if a later partition has its name.
-            if root.of_name(&entry.meta.name).is_some_and(|latest| latest.meta.number != entry.meta.number) {
-                self.dropped.insert(entry.meta.number);
+            if root.of_name(&meta.name).is_some_and(|latest| latest.meta.number != meta.number) {
+                self.steps.removed.insert(meta.number);
+                continue;
+            }
+            let partition = self.log.partition(&meta.name).ok();
+            let info = if let Some(partition) = &partition { partition.describe().await } else { None };
+            let (Some(partition), Some(info)) = (&partition, &info) else {
+                self.steps.replaced.push(entry.clone());
+                continue;
+            };
+            let pair = Pair { store: &*store, index: &index, meta, partition, info };
+            if self.is_takeover && !self.is_only_store_older() {
+                self.follow_store(&pair, entry).await?;
             } else {
-                self.compare(&index, entry).await?;
+                self.follow_longer_side(&pair, entry).await?;
             }
         }
         self.add_missing(&root).await;
@@ -176,14 +194,28 @@ impl Acceptance {
         self.manifest.catalog().read()
     }
 
+    /// Lets an owner that still runs finish its uploads. `wait_ms` is as
+    /// [`recovery_wait_ms`](crate::tier::TierConfig::recovery_wait_ms).
+    pub(crate) async fn await_release(&mut self, wait_ms: u64) -> Result<(), TierError> {
+        if wait_ms == 0 {
+            return Ok(());
+        }
+        // The trial can be slow, and the owner takes no appends between its release and the takeover.
+        self.manifest.check_store().await?;
+        let root = self.root().clone();
+        await_release(&*self.store, root, wait_ms).await
+    }
+
     /// Fences an owner that may still run, and adds its last commits to the plan. An empty or older store has
     /// no running owner. It gets no new version either, which after a crash would hide that it is older.
     pub(crate) async fn fence(&mut self) -> Result<(), TierError> {
         let planned = self.root().number;
-        if planned == 0 || self.is_store_older && !self.is_directory_older {
+        if planned == 0 || self.is_only_store_older() {
             return Ok(());
         }
+        let answered = requests::list(&*self.store).await?;
         self.manifest.fence().await?;
+        requests::delete(&*self.store, &answered).await;
         if self.root().number > planned + 1 {
             self.is_directory_older = true;
             self.compare_all().await?;
@@ -207,163 +239,162 @@ impl Acceptance {
     /// The records that are known to be lost, or that [`apply`](Self::apply) gives up.
     #[must_use]
     pub fn lost(&self) -> &[Held] {
-        &self.lost
+        &self.steps.lost
     }
 
-    fn lose(&mut self, partition: &str, from: Offset, to: Offset) {
-        self.lost.extend((from < to).then(|| Held { partition: partition.to_owned(), from, to }));
+    /// The part of [`lost`](Self::lost) that is still on disk, and nowhere else.
+    pub(crate) fn dropped(&self) -> &[Held] {
+        &self.steps.dropped
     }
 
-    async fn local(&self, name: &str) -> Option<(Partition, PartitionInfo)> {
-        let partition = self.log.partition(name).ok()?;
-        partition.describe().await.map(|info| (partition, info))
+    fn trimmed_to(&self, partition: PartitionId) -> Offset {
+        self.trims.get(&partition).copied().unwrap_or_default()
     }
 
-    async fn compare(&mut self, index: &Index, entry: &PartitionEntry) -> Result<(), TierError> {
-        let (meta, end) = (&entry.meta, entry.end());
-        let Some((partition, info)) = self.local(&meta.name).await else {
-            self.replaced.push(entry.clone());
-            return Ok(());
-        };
+    /// Keeps the partition's entry, with its id on disk and this start.
+    fn keep_entry(&mut self, pair: &Pair<'_>, start: Offset) {
+        let moved = TieredPartition { id: pair.info.id, start, ..pair.meta.clone() };
+        let has_later_cursors = self.is_directory_older && !pair.meta.cursors.is_empty();
+        if moved != *pair.meta || has_later_cursors {
+            self.steps.changes.push(Change::Partition(moved));
+        }
+    }
+
+    async fn follow_store(&mut self, pair: &Pair<'_>, entry: &PartitionEntry) -> Result<(), TierError> {
+        let Pair { meta, info, .. } = *pair;
+        // If the store has gone back too, it may have other records where the directory's uploads were.
+        let known = self.known.of_id(info.id).filter(|_| !self.is_store_older);
+        let uploaded_end = known.map_or(Offset(0), PartitionEntry::end);
         // An entry keeps its number, but a directory that creates the partition again gives it another id.
+        let is_same_entry = known.map_or(info.id == meta.id, |it| it.meta.number == meta.number);
+        let proven_end = if is_same_entry { uploaded_end } else { Offset(0) };
+        let unproven = proven_end.max(info.local_start)..entry.end().min(info.log_end);
+        let sides = Sides {
+            stored: meta.start..entry.end(),
+            on_disk: info.local_start..info.log_end,
+            uploaded_end,
+            trimmed_to: self.trimmed_to(info.id),
+            comparison: pair.compare(unproven).await?,
+            is_same_entry,
+            is_tiered: meta.config.tiered || info.config.tiered,
+            may_be_erased: self.is_directory_older && (meta.config.compact || info.config.compact),
+            has_original: self.has_original,
+        };
+        let decision = sides.decide();
+        self.steps.drop_from_disk(&meta.name, decision.dropped);
+        if !decision.keeps {
+            self.steps.replaced.push(entry.clone());
+            return Ok(());
+        }
+        self.keep_entry(pair, meta.start);
+        self.steps.following.push((pair.partition.clone(), meta.clone()));
+        Ok(())
+    }
+
+    async fn follow_longer_side(&mut self, pair: &Pair<'_>, entry: &PartitionEntry) -> Result<(), TierError> {
+        let Pair { meta, info, .. } = *pair;
+        let end = entry.end();
         let known = self.known.partitions.get(&meta.number).filter(|it| it.meta.name == meta.name);
         let own = known.filter(|it| it.meta.id == info.id);
-        // Without a copy of the manifest, as in a backup, only the records can tell.
-        let is_undecided = self.is_takeover && known.is_none() && self.known.of_id(info.id).is_none();
-        let is_continued = is_undecided && self.is_directory_older && info.local_start <= end;
-        if own.is_none() && info.id != meta.id && !is_continued {
+        if own.is_none() && info.id != meta.id {
             // One side has deleted the partition, and created another of the same name.
             let is_store_newer =
                 self.is_directory_older && end > known.map_or(Offset(0), PartitionEntry::end);
-            if is_store_newer && (info.config.tiered || self.is_takeover) {
-                self.lose(&meta.name, info.local_start, info.log_end);
-                self.replaced.push(entry.clone());
+            if is_store_newer && info.config.tiered {
+                self.steps.drop_from_disk(&meta.name, info.local_start..info.log_end);
+                self.steps.replaced.push(entry.clone());
             } else {
-                self.lose(&meta.name, if is_store_newer { meta.start } else { end }, end);
-                self.dropped.insert(meta.number);
+                self.steps.lose(&meta.name, if is_store_newer { meta.start } else { end }, end);
+                self.steps.removed.insert(meta.number);
             }
             return Ok(());
         }
-        let (known_start, known_end) = own.map_or_else(Default::default, |it| (it.meta.start, it.end()));
-        let trimmed = self.trims.get(&info.id).copied().unwrap_or_default();
-        if self.is_copy {
-            self.lose(&meta.name, meta.start, trimmed.min(known_end).min(end));
-        }
+        let known_start = own.map_or(Offset(0), |it| it.meta.start);
+        let known_end = own.map_or(Offset(0), PartitionEntry::end);
+        let trimmed = self.trimmed_to(info.id);
         // A partition that is created again forgets its trim. Later offsets may be the other side's records.
         let start = meta.start.max(trimmed.min(known_end).min(end));
         let replacement =
             || PartitionEntry { meta: TieredPartition { start, ..meta.clone() }, runs: entry.runs.clone() };
         let unproven = known_end.max(info.local_start)..end.min(info.log_end);
-        if let Some(from) = self.first_difference(index, meta, (&partition, &info), unproven.clone()).await? {
-            self.lose(&meta.name, from, info.log_end);
-            self.replaced.push(replacement());
+        if let Comparison::DiffersFrom(from) = pair.compare(unproven.clone()).await? {
+            self.steps.drop_from_disk(&meta.name, from..info.log_end);
+            self.steps.replaced.push(replacement());
         } else if info.log_end < end {
             // The store no longer has these offsets, and may have had other records there.
-            self.lose(&meta.name, unproven.start, unproven.end.min(meta.start));
-            self.replaced.push(replacement());
+            self.steps.drop_from_disk(&meta.name, unproven.start..unproven.end.min(meta.start));
+            self.steps.replaced.push(replacement());
         } else {
             // If one side has trimmed all offsets that both may have given out, nothing can be compared.
             // That trim also removes the other side's records at those offsets, so they count as lost.
             if self.is_directory_older && meta.start >= end {
-                self.lose(&meta.name, unproven.start, end);
+                self.steps.lose(&meta.name, unproven.start, end);
             } else if self.is_directory_older {
                 let removed_to = if info.local_start >= end { trimmed.min(end) } else { Offset(0) };
-                self.lose(&meta.name, known_end.max(meta.start), removed_to);
+                self.steps.lose(&meta.name, known_end.max(meta.start), removed_to);
             }
             // Trimmed records stay trimmed. A log has no holes, so it starts after any that the store lacks.
             let kept_start = meta.start.max(known_start);
             let start = if info.local_start > end { info.local_start } else { kept_start };
-            self.lose(&meta.name, kept_start.max(trimmed), start);
-            let moved = TieredPartition { id: info.id, start, ..meta.clone() };
-            let has_later_cursors = self.is_directory_older && !meta.cursors.is_empty();
-            self.changes.extend((moved != *meta || has_later_cursors).then_some(Change::Partition(moved)));
+            self.steps.lose(&meta.name, kept_start.max(trimmed), start);
+            self.keep_entry(pair, start);
         }
         Ok(())
     }
 
-    /// The first of `offsets` at which the disk's records differ from the store's, if they have diverged.
-    async fn first_difference(
-        &self,
-        index: &Index,
-        meta: &TieredPartition,
-        local @ (_, info): (&Partition, &PartitionInfo),
-        offsets: Range<Offset>,
-    ) -> Result<Option<Offset>, TierError> {
-        if offsets.is_empty() || !self.differs_at(index, meta, local, offsets.end - 1).await? {
-            return Ok(None);
-        }
-        // Compaction may hide a difference, and the store cannot be compared before its start.
-        let first = offsets.start.max(meta.start);
-        let (mut low, mut high) = (first, if info.config.compact { first } else { offsets.end - 1 });
-        while low < high {
-            let middle = low.plus((high.0 - low.0) / 2);
-            match self.differs_at(index, meta, local, middle).await? {
-                true => high = middle,
-                false => low = middle.plus(1),
-            }
-        }
-        Ok(Some(if low == first { offsets.start } else { low }))
-    }
-
-    /// Whether the disk and the store have different batches at the offset `last`.
-    async fn differs_at(
-        &self,
-        index: &Index,
-        meta: &TieredPartition,
-        (partition, info): (&Partition, &PartitionInfo),
-        last: Offset,
-    ) -> Result<bool, TierError> {
-        let (start, end) = (meta.start.max(info.local_start), last.plus(1));
-        let reading = async {
-            let Some(found) = index.locate(meta.id, RemoteFrom::Offset(last), Default::default()).await?
-            else {
-                return Ok(Vec::new());
-            };
-            batches_before(&*self.store, &found.object.meta, &found.placed.run, end).await
-        };
-        let stored = match reading.await {
-            Err(error) if error.is_unreadable() => Vec::new(),
-            read => read?,
-        };
-        let own = partition.fetch_uncommitted(last, FetchOptions::default()).await?.batches;
-        let has_last = |batch: &&BatchView| batch.base_offset() <= last && last < batch.end_offset();
-        let Some((own, stored)) = own.iter().find(has_last).zip(stored.iter().find(has_last)) else {
-            return Ok(false);
-        };
-        // Either side may have cut the trimmed records off.
-        let [own, stored] =
-            [own, stored].map(|it| cut_before(it, start.min(last)).unwrap_or_else(|| it.clone()));
-        // Compaction removes records from a batch, and on disk it also joins batches.
-        Ok(if (own.base_offset(), own.end_offset()) == (stored.base_offset(), stored.end_offset()) {
-            own.header().record_count == stored.header().record_count
-                && (own.header().max_timestamp_ms, own.body())
-                    != (stored.header().max_timestamp_ms, stored.body())
-        } else {
-            !info.config.compact
-        })
-    }
-
-    /// Gives an entry to each uploaded partition that the store lacks, so that it starts where the disk does.
+    /// Plans for the partitions that the store lacks. After a takeover of a store that has a log, they may
+    /// have been erased there, so the program has to decide. Otherwise each that was uploaded before gets an
+    /// entry, so that it starts where the disk does.
     async fn add_missing(&mut self, root: &Catalog) {
+        let may_be_erased = self.is_takeover && root.number > 0;
         let mut number = root.next_partition();
         for partition in self.log.partitions() {
-            if root.of_name(partition.name()).is_some_and(|it| !self.dropped.contains(&it.meta.number)) {
+            if root.of_name(partition.name()).is_some_and(|it| !self.steps.removed.contains(&it.meta.number))
+            {
                 continue;
             }
             let Some(info) = partition.describe().await else { continue };
-            let trimmed = self.trims.get(&info.id).copied().unwrap_or_default();
-            if let Some(meta) = self.known.of_id(info.id).map(|it| it.meta.clone()) {
-                self.lose(&meta.name, meta.start.max(trimmed), info.local_start);
+            let trimmed = self.trimmed_to(info.id);
+            let known = self.known.of_id(info.id).map(|it| it.meta.clone());
+            if let Some(meta) = &known {
+                self.steps.lose(&meta.name, meta.start.max(trimmed), info.local_start);
+            } else if self.is_takeover && self.known.number == 0 && info.config.tiered {
+                // A backup does not know where its partitions began in the store.
+                self.steps.lose(&info.name, trimmed, info.local_start);
+            }
+            if may_be_erased {
+                if info.config.tiered {
+                    self.steps.undecided.push((partition, info.config.store_retention));
+                }
+            } else if let Some(meta) = known {
                 let start = meta.start.max(info.local_start);
                 // The cursors would lie beyond the end of an entry without runs.
                 let cursors = Default::default();
-                self.changes.push(Change::Partition(TieredPartition { number, start, cursors, ..meta }));
+                self.steps.changes.push(Change::Partition(TieredPartition {
+                    number,
+                    start,
+                    cursors,
+                    ..meta
+                }));
                 number += 1;
-            } else if self.is_takeover && self.known.number == 0 && info.config.tiered {
-                // A backup does not know where its partitions began in the store.
-                self.lose(&info.name, trimmed, info.local_start);
             }
         }
+    }
+
+    /// Gives the partitions that stay on disk their new settings and starts. The changes share their syncs.
+    async fn change_kept_partitions(&self) -> Result<(), RecoverError> {
+        let mut tickets = Vec::new();
+        for (partition, meta) in &self.steps.following {
+            tickets.push((partition, partition.recover_settings(meta.config)));
+            tickets.push((partition, partition.recover_start(meta.start)));
+        }
+        for (partition, retention) in &self.steps.undecided {
+            tickets.push((partition, partition.make_undecided(*retention)));
+        }
+        for (partition, ticket) in tickets {
+            ticket.await.map_err(failed_in(partition.name()))?;
+        }
+        Ok(())
     }
 
     /// Creates the partitions that start where they end in the store, and restores their cursors.
@@ -371,14 +402,16 @@ impl Acceptance {
         &mut self,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), RecoverError> {
-        let (replaced, first) = (&self.replaced, self.changes.len());
+        self.change_kept_partitions().await?;
+        let Steps { replaced, changes, .. } = &mut self.steps;
+        let first = changes.len();
         let creations = Vec::from_iter(replaced.iter().map(|entry| create_partition(&self.log, entry)));
         let mut creations = stream::iter(creations).buffered(CREATIONS_MAX);
         while let Some(created) = creations.next().await {
-            self.changes.push(Change::Partition(created?));
-            progress((self.changes.len() - first) as u64, replaced.len() as u64);
+            changes.push(Change::Partition(created?));
+            progress((changes.len() - first) as u64, replaced.len() as u64);
         }
-        let with_cursors = &self.changes[if self.is_directory_older { 0 } else { first }..];
+        let with_cursors = &changes[if self.is_directory_older { 0 } else { first }..];
         Ok(restore_cursors(&self.log, with_cursors).await?)
     }
 
@@ -393,7 +426,8 @@ impl Acceptance {
     /// `progress` gets the number of partitions created, and the total.
     pub(crate) async fn apply_with(mut self, progress: impl FnMut(u64, u64)) -> Result<(), RecoverError> {
         self.change_directory(progress).await?;
-        let changes = Vec::from_iter(self.dropped.into_iter().map(Change::Dropped).chain(self.changes));
+        let Steps { removed, changes, .. } = self.steps;
+        let changes = Vec::from_iter(removed.into_iter().map(Change::Dropped).chain(changes));
         // It fails if any other commit has followed the plan.
         self.manifest.commit_with(|_| changes, true).await?;
         allow_store(&self.log, self.store.url()).map_err(TierError::from)?;
@@ -421,12 +455,16 @@ async fn has_had_records(log: &Log) -> bool {
     false
 }
 
+fn failed_in(name: &str) -> impl Fn(ControlError) -> RecoverError + Copy {
+    move |source| RecoverError::Create { name: name.to_owned(), source }
+}
+
 /// Creates a partition that starts where its entry ends, in place of any other of that name. Returns the
 /// entry with its new id.
 async fn create_partition(log: &Log, entry: &PartitionEntry) -> Result<TieredPartition, RecoverError> {
     let name = entry.meta.name.as_str();
-    let failed = |source| RecoverError::Create { name: name.to_owned(), source };
-    if let Ok(deleting) = log.start_delete(name) {
+    let failed = failed_in(name);
+    if let Ok(deleting) = log.start_discard(name) {
         deleting.await.map_err(failed)?;
     }
     let mut config = entry.meta.config;
@@ -436,7 +474,7 @@ async fn create_partition(log: &Log, entry: &PartitionEntry) -> Result<TieredPar
     }
     let partition = log.start_recreate(name, config).await.map_err(failed)?;
     if entry.end().0 > 0 {
-        partition.begin_at(entry.end()).await.map_err(failed)?;
+        partition.recover_start(entry.end()).await.map_err(failed)?;
     }
     Ok(TieredPartition { id: partition.id(), ..entry.meta.clone() })
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use thalweg::Log;
 
-use super::accept::{Acceptance, RecoverError};
+use super::accept::Acceptance;
+use super::error::RecoverError;
 use crate::store::ObjectStore;
 
 /// What a recovery has restored.
@@ -68,9 +69,9 @@ async fn plan(
 impl Acceptance {
     fn recovered(&self) -> Recovered {
         Recovered {
-            partitions: self.replaced.len() as u64,
-            offsets: self.replaced.iter().map(|it| it.end().0 - it.meta.start.0).sum(),
-            bytes: self.replaced.iter().map(|it| it.bytes()).sum(),
+            partitions: self.steps.replaced.len() as u64,
+            offsets: self.steps.replaced.iter().map(|it| it.end().0 - it.meta.start.0).sum(),
+            bytes: self.steps.replaced.iter().map(|it| it.bytes()).sum(),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::store::{
     Failure, ObjectStore, Operation, StoreError, not_conditional, require_conditional_create,
 };
 use crate::tier::claim::Claim;
+use crate::tier::config::TierConfig;
 use crate::tier::error::TierError;
 use crate::tier::manifest::local_copy::CatalogCopy;
 use crate::tier::manifest::repair::load_with_copy;
@@ -64,6 +65,7 @@ impl ManifestLog {
             store,
             copy,
             guard,
+            request_seen: None,
             owner,
             takes_over: false,
             met: false,
@@ -87,16 +89,18 @@ impl ManifestLog {
     /// # Errors
     /// An error that [denies the ownership](TierError::denies_ownership), or one of the local copy.
     pub(crate) async fn open_claimed(
-        store: Arc<dyn ObjectStore>,
+        store: &Arc<dyn ObjectStore>,
         copy: Arc<dyn ObjectStore>,
         claim: &Claim,
+        config: &TierConfig,
     ) -> Result<(ManifestLog, Option<TierError>), TierError> {
         let owner = claim.log.identity();
-        let guard = StartGuard::of_program(copy.clone(), owner);
+        let guard = StartGuard::of_program(copy.clone(), owner, config.check_interval_ms);
         let mut manifest =
             ManifestLog::new(store.clone(), Some(copy.clone()), owner, None, Some(guard)).await?;
         manifest.is_store_checked = claim.is_tried;
-        let trouble = match within(&*store, claim.wait, manifest.claim_store()).await {
+        manifest.request_seen = Some(claim.request_seen.clone());
+        let trouble = match within(&**store, claim.wait, manifest.claim_store(claim)).await {
             Err(error) if error.denies_ownership() => return Err(error),
             claimed => claimed.err(),
         };
@@ -107,15 +111,26 @@ impl ManifestLog {
     }
 
     /// Checks the store, and records the start. If it is cancelled, the first commit does the rest.
-    async fn claim_store(&mut self) -> Result<(), TierError> {
+    async fn claim_store(&mut self, claim: &Claim) -> Result<(), TierError> {
         self.store.probe().await?;
         let loaded = load_with_copy(&*self.store, self.copy.as_ref(), true).await?;
         self.adopt(loaded).await?;
         self.check_store().await?;
         self.record_start(false).await?;
-        // A first version keeps other logs from a new store.
-        let is_new = self.catalog.read().number == 0;
-        if is_new { self.take_ownership(|_| Vec::new()).await } else { Ok(()) }
+        let number = self.catalog.read().number;
+        if number == 0 {
+            // A first version keeps other logs from a new store.
+            return self.take_ownership(|_| Vec::new()).await;
+        }
+        // A recovery may have seen the previous start as released.
+        match self.check_last(number).await {
+            Ok(true) if claim.is_asked(&*self.store).await? => claim.set_releasing(true),
+            // The previous process's last commit has arrived late. The first commit catches up with it.
+            Err(TierError::Fenced { owner, .. }) if owner == self.owner => {}
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
+        Ok(())
     }
 
     /// As [`open`](Self::open). With `node`, the manifest is shared by a cluster.
@@ -183,6 +198,16 @@ impl ManifestLog {
     /// Makes the store refuse the earlier copies of the directory.
     pub(super) async fn record_start(&mut self, forces: bool) -> Result<(), TierError> {
         if let Some(guard) = &mut self.guard { guard.record(&*self.store, forces).await } else { Ok(()) }
+    }
+
+    /// Ends a release of the store that no takeover has followed.
+    pub(crate) async fn record_new_start(&mut self) -> Result<(), TierError> {
+        if let Some(guard) = &mut self.guard { guard.record_again(&*self.store).await } else { Ok(()) }
+    }
+
+    /// Tells a recovery that it need not wait for this program.
+    pub(crate) async fn mark_released(&self) -> Result<(), TierError> {
+        if let Some(guard) = &self.guard { Ok(guard.mark_released(&*self.store).await?) } else { Ok(()) }
     }
 
     /// Records the start at once, even if nothing is uploaded. A failing store leaves it to the first commit.
