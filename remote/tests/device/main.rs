@@ -4,9 +4,12 @@
 
 #![forbid(unsafe_code)]
 
+mod confirmed;
+mod customers;
 mod ledger;
 mod link;
 mod requests;
+mod world;
 mod year;
 
 thalweg_io::simulate_system!(clock_gettime(clock: i32, time: *mut std::ffi::c_void) -> i32);

@@ -1,35 +1,26 @@
-//! A seeded year: a short run each day, through outages, a slow link and revoked keys, with copies, restores
-//! and new disks. The seed decides the events; the threads of the log and its tier are real.
+//! A seeded year: a short run each day, through outages, a slow link and revoked keys, with a store that
+//! comes late, erasures, copies, restores, new disks and deploys. The seed decides the events; the threads of
+//! the log and its tier are real.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
-use fastrand::Rng;
-use tempfile::TempDir;
 use thalweg::internal::block_on;
-use thalweg::{AppendError, Config, Engine, Offset, PartitionConfig, ReadFrom};
+use thalweg::{AppendError, Engine, Offset, PartitionConfig};
 use thalweg_io::isolation::ran_in_child;
 use thalweg_io::sim::system::skip_seconds;
-use thalweg_remote::internal::store::Hooked;
 use thalweg_remote::internal::tier::read_catalog;
-use thalweg_remote::internal::tiered::Attachment;
-use thalweg_remote::store::{Memory, ObjectStore};
-use thalweg_remote::subscriptions::{Cursors, Subscription};
-use thalweg_remote::tier::TierConfig;
-use thalweg_remote::{Archive, OpenError, give_up, status, take_over, upload};
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::RecoverError;
+use thalweg_remote::{OpenError, give_up, status, take_over, take_over_accepting_loss, upload};
 
-use crate::ledger::{Ledger, Writer};
-use crate::link::{Link, State, URL};
+use crate::customers::{Customers, PROFILES};
+use crate::link::State;
+use crate::world::{
+    ALARMS, DAY_MS, Directory, EMPTY, READINGS, World, is_owner, state_partitions, subscription,
+};
 
 const DAYS: usize = 365;
-const DAY_MS: u64 = 86_400_000;
-/// It keeps three days on disk, and has a subscription.
-const READINGS: &str = "readings";
-const ALARMS: &str = "alarms";
-const EMPTY: &str = "empty";
+const DAYS_WITHOUT_STORE: usize = 5;
 /// A year's uploads are merged and collected, although no run lasts until a pass is due.
 const USED_OBJECTS_MAX: usize = DAYS / 2;
 const UNUSED_OBJECTS_MAX: usize = 40;
@@ -41,6 +32,7 @@ enum Event {
     Trouble(State),
     Trim,
     Rename,
+    /// It has a short retention for the alarms, which an operator lifts right afterwards.
     Backup,
     /// A copy is opened with the URL, and then gives the store up.
     Trial,
@@ -48,9 +40,13 @@ enum Event {
     Takeover,
     Restore,
     NewDisk,
+    /// A new instance recovers while the device still appends.
+    Deploy,
+    NewCustomer,
+    Erasure,
 }
 
-const EVENTS: [(Event, usize); 10] = [
+const EVENTS: [(Event, usize); 13] = [
     (Event::Trouble(State::Down), 10),
     (Event::Trouble(State::Revoked), 6),
     (Event::Trouble(State::Slow), 8),
@@ -61,176 +57,12 @@ const EVENTS: [(Event, usize); 10] = [
     (Event::Takeover, 8),
     (Event::Restore, 5),
     (Event::NewDisk, 5),
+    (Event::Deploy, 5),
+    (Event::NewCustomer, 14),
+    (Event::Erasure, 10),
 ];
 
-struct Directory {
-    path: PathBuf,
-    shards: u16,
-    writer: Writer,
-}
-
-impl Directory {
-    fn config(&self) -> Config {
-        Config::small(&self.path).with_shards(self.shards)
-    }
-}
-
-struct World {
-    root: TempDir,
-    random: Rng,
-    bucket: Memory,
-    link: Arc<Hooked<Link>>,
-    /// The link's state today, and for how many more days.
-    trouble: (State, u32),
-    ledger: Ledger,
-    directories: u32,
-    term: u32,
-    /// The last backup, and its number of shards.
-    backup: Option<(PathBuf, u16)>,
-    /// The subscription's position at the last complete upload.
-    uploaded_cursor: Option<Offset>,
-}
-
-fn subscription(engine: &Engine) -> Subscription {
-    Cursors::in_log(engine).unwrap().subscription("billing", &engine.partition(READINGS).unwrap())
-}
-
-fn is_owner(engine: &Engine) -> bool {
-    status(engine).unwrap().is_owner
-}
-
 impl World {
-    fn new(seed: u64) -> World {
-        let bucket = Memory::default();
-        World {
-            root: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap(),
-            random: Rng::with_seed(seed),
-            link: Hooked::new(Arc::new(bucket.clone()), Link::default()),
-            bucket,
-            // The device first starts without a network.
-            trouble: (State::Down, 2),
-            ledger: Ledger::default(),
-            directories: 0,
-            term: 0,
-            backup: None,
-            uploaded_cursor: None,
-        }
-    }
-
-    fn new_directory(&mut self, shards: u16) -> Directory {
-        self.directories += 1;
-        let writer = Writer { directory: self.directories, term: self.term };
-        Directory { path: self.root.path().join(format!("data-{}", self.directories)), shards, writer }
-    }
-
-    fn copy(&mut self, original: &Directory) -> Directory {
-        let copy = self.new_directory(original.shards);
-        assert!(Command::new("cp").arg("-a").args([&original.path, &copy.path]).status().unwrap().success());
-        copy
-    }
-
-    fn attachment(&self, directory: &Directory) -> Attachment {
-        let mut attachment = Attachment::new(&directory.path, URL, TierConfig::default()).unwrap();
-        // Without retries, which would take real time.
-        attachment.store = self.link.clone();
-        attachment
-    }
-
-    /// Starts the device's program, which states its partitions each time.
-    fn open(&self, directory: &Directory, link: State) -> Engine {
-        self.link.set(link);
-        let engine = self.attachment(directory).open(|| Engine::open(directory.config())).unwrap();
-        let readings =
-            PartitionConfig::default().with_tiered(true).with_retention_age_max_ms(Some(3 * DAY_MS));
-        engine.open_or_create(READINGS, readings).unwrap();
-        engine.open_or_create(ALARMS, PartitionConfig::default()).unwrap();
-        engine.open_or_create(EMPTY, PartitionConfig::default()).unwrap();
-        engine
-    }
-
-    fn recover(&self, directory: &Directory, link: State) -> Result<Engine, OpenError> {
-        self.link.set(link);
-        self.attachment(directory).open_or_recover(|| Engine::open(directory.config()))
-    }
-
-    fn append(&mut self, engine: &Engine, directory: &Directory) {
-        for _ in 0..self.random.u32(1..8) {
-            let name = if self.random.u32(..4) == 0 { ALARMS } else { READINGS };
-            let value = self.ledger.next_value(self.random.usize(20..4000));
-            let appended = engine.partition(name).unwrap().append_blocking(value).unwrap();
-            self.ledger.acknowledge(directory.writer, name, appended.base_offset);
-        }
-    }
-
-    fn read_store(&mut self) {
-        let Ok(archive) = Archive::with_store(Arc::new(self.bucket.clone())) else {
-            return self.ledger.see_store(&BTreeSet::new());
-        };
-        let partitions =
-            archive.partitions().unwrap().into_iter().map(|it| archive.partition(&it.name).unwrap());
-        let found = partitions.flat_map(|it| self.ledger.read(&it, ReadFrom::Earliest)).collect();
-        self.ledger.see_store(&found);
-    }
-
-    /// Checks what a directory reads. Only an owner with a reliable link has to read beyond its disk.
-    fn check(&mut self, engine: &Engine, directory: &Directory, link: State) {
-        let reads_store = link.is_reliable() && is_owner(engine);
-        let mut found = BTreeSet::new();
-        for partition in [READINGS, ALARMS].map(|name| engine.partition(name).unwrap()) {
-            let on_disk = ReadFrom::Offset(partition.describe().wait().unwrap().local_start);
-            found
-                .extend(self.ledger.read(&partition, if reads_store { ReadFrom::Earliest } else { on_disk }));
-        }
-        self.read_store();
-        match reads_store {
-            true => self.ledger.check_owner(directory.writer.directory, &found),
-            false => self.ledger.check_disk(directory.writer.directory, &found),
-        }
-    }
-
-    /// One run of the owner, which ends in any way.
-    fn run(&mut self, directory: &Directory, mut link: State, trims: bool) {
-        if link == State::Up && self.random.u32(..8) == 0 {
-            link = State::Failing(self.random.u32(..50));
-        }
-        let engine = self.open(directory, link);
-        assert!(is_owner(&engine), "{:?}", status(&engine));
-        self.append(&engine, directory);
-        let readings = engine.partition(READINGS).unwrap();
-        let end = readings.describe().wait().unwrap().log_end;
-        if trims {
-            let start = Offset(end.0.saturating_sub(self.random.u64(..200)));
-            readings.trim(start).wait().unwrap();
-            self.ledger.trim(READINGS, start);
-            assert!(readings.describe().wait().unwrap().log_start >= start);
-        }
-        let cursor = subscription(&engine).checkpoint(end).wait().unwrap();
-        assert_eq!(cursor, end, "the cursor lies beyond the records");
-        if self.random.u32(..10) == 0 {
-            self.check(&engine, directory, link);
-        }
-        if link == State::Revoked && self.random.u32(..4) == 0 {
-            let refusal = upload(&engine).unwrap_err().to_string();
-            assert!(refusal.contains("injected fault"), "{refusal}");
-            // The device gets its new key while it runs.
-            (self.trouble, link) = ((State::Up, 0), State::Up);
-            self.link.set(link);
-        }
-        if !link.is_reliable() || self.random.u32(..5) == 0 {
-            let timeout = Duration::from_millis(self.random.u64(..15));
-            if engine.close_timeout(timeout).is_err() {
-                return;
-            }
-        } else {
-            engine.close().unwrap();
-        }
-        self.uploaded_cursor = Some(cursor);
-        if !link.is_reliable() || self.random.u32(..10) == 0 {
-            self.read_store();
-            self.ledger.check_uploaded(Some(directory.writer.directory));
-        }
-    }
-
     /// Opens a directory that is not the owner. Whatever it does then must leave the store alone.
     fn open_as_other(&mut self, directory: &Directory, link: State) -> Engine {
         let writes = self.link.writes();
@@ -238,7 +70,8 @@ impl World {
         assert!(!is_owner(&engine), "{:?}", status(&engine));
         let refused = engine.partition(READINGS).unwrap().append_blocking("refused").unwrap_err();
         assert!(matches!(refused, AppendError::NotOwner(_)), "{refused}");
-        assert!(upload(&engine).is_err());
+        assert!(upload(&engine).is_err() && engine.delete(ALARMS).is_err());
+        engine.partition(READINGS).unwrap().trim(Offset(1)).wait().unwrap_err();
         self.check(&engine, directory, link);
         assert_eq!(self.link.writes(), writes, "a directory that is not the owner wrote to the store");
         engine
@@ -249,12 +82,20 @@ impl World {
         let engine = self.open_as_other(directory, State::Up);
         if self.random.bool() {
             self.link.set(State::Failing(self.random.u32(..30)));
-            // The loss must be named by a call that succeeds.
-            take_over(&engine).iter().for_each(|lost| self.ledger.accept(lost));
+            drop(take_over(&engine));
             self.link.set(State::Up);
         }
-        let lost = take_over(&engine).unwrap();
-        self.ledger.accept(&lost);
+        let lost = match take_over(&engine) {
+            Err(OpenError::Recover(RecoverError::WouldDrop(dropped))) => {
+                self.check(&engine, directory, State::Up);
+                let lost = take_over_accepting_loss(&engine).unwrap();
+                assert!(dropped.iter().all(|it| lost.contains(it)), "{dropped:?} are not among {lost:?}");
+                self.ledger.accept(&lost);
+                lost
+            }
+            // The ledger releases nothing, so this must have kept every record.
+            taken => taken.unwrap(),
+        };
         self.begin_term(engine, directory);
         !lost.is_empty()
     }
@@ -267,7 +108,11 @@ impl World {
         let end = engine.partition(READINGS).unwrap().describe().wait().unwrap().log_end;
         let cursor = subscription(&engine).position().wait().unwrap();
         assert!(cursor <= Some(end), "the cursor {cursor:?} lies beyond {end}");
-        engine.close().unwrap();
+        let alarms = engine.partition(ALARMS).unwrap().describe().wait().unwrap();
+        assert_eq!(alarms.config.store_retention.age_max_ms, None, "a retention has returned");
+        self.customers.check_erased(&engine.partition(PROFILES).unwrap());
+        self.customers.decide(&engine);
+        self.close(engine, directory, None);
         self.uploaded_cursor = None;
     }
 
@@ -305,8 +150,9 @@ impl World {
         let writes = self.link.writes();
         let engine = self.open_as_other(&copy, self.trouble.0);
         let readings = engine.partition(READINGS).unwrap();
-        readings.trim(readings.describe().wait().unwrap().log_end).wait().unwrap();
         give_up(&engine).unwrap();
+        readings.trim(readings.describe().wait().unwrap().log_end).wait().unwrap();
+        take_over(&engine).unwrap_err();
         readings.append_blocking("only in the copy").unwrap();
         engine.close().unwrap();
         assert_eq!(self.link.writes(), writes, "a copy wrote to the store");
@@ -337,35 +183,98 @@ impl World {
         assert!(appends || !has_lost, "records were lost although the other directory appended none");
     }
 
+    /// The device has run without a store, and first starts with one while the network is down.
+    fn add_store(&mut self, device: &Directory) {
+        Customers::compact_history(Engine::open(device.config()).unwrap());
+        for _ in 0..DAYS_WITHOUT_STORE {
+            let engine = Engine::open(device.config()).unwrap();
+            state_partitions(&engine);
+            self.append(&engine, device);
+            engine.close().unwrap();
+            skip_seconds((DAY_MS / 1000) as i64);
+        }
+        self.run(device, State::Down, false);
+        let engine = self.open(device, State::Up);
+        for name in [ALARMS, EMPTY, PROFILES] {
+            let refusal = upload(&engine).unwrap_err().to_string();
+            assert!(refusal.contains(name), "{refusal}");
+            let archive = self.archive().unwrap();
+            assert!(archive.partition(READINGS).is_ok() && archive.partition(name).is_err());
+            let tiered = PartitionConfig::default().with_tiered(true);
+            engine.partition(name).unwrap().configure(tiered).wait().unwrap();
+        }
+        self.upload(&engine, device);
+        self.close(engine, device, None);
+    }
+
+    fn back_up(&mut self, device: &Directory) {
+        let path = self.new_directory(device.shards).path;
+        // Without a network, so that the store never applies the retention.
+        let engine = self.open(device, State::Down);
+        let alarms = engine.partition(ALARMS).unwrap();
+        let keeping = |age_ms| PartitionConfig::default().with_store_retention_age_max_ms(age_ms);
+        alarms.configure(keeping(Some(DAY_MS))).wait().unwrap();
+        engine.backup(&path).wait().unwrap();
+        alarms.configure(keeping(None)).wait().unwrap();
+        self.close(engine, device, Some(Duration::ZERO));
+        if let Some((previous, _)) = self.backup.replace((path, device.shards)) {
+            std::fs::remove_dir_all(previous).unwrap();
+        }
+    }
+
+    fn deploy(&mut self, device: &mut Directory) {
+        self.link.set(State::Up);
+        let mut old = self.attachment(device);
+        old.config.upload_age_max_ms = 50;
+        let engine = old.open(|| Engine::open(device.config())).unwrap();
+        let shards = self.random.u16(1..4);
+        let mut next = self.new_directory(shards);
+        let mut new = self.attachment(&next);
+        new.config.recovery_wait_ms = u64::MAX;
+        let config = next.config();
+        let recovering = std::thread::spawn(move || new.open_or_recover(|| Engine::open(config)).unwrap());
+        let readings = engine.partition(READINGS).unwrap();
+        while let Ok(appended) = readings.append_blocking(self.ledger.next_value(20)) {
+            self.ledger.acknowledge(device.writer, READINGS, appended.base_offset);
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let recovered = recovering.join().unwrap();
+        self.close(engine, device, None);
+        self.discard(device);
+        self.begin_term(recovered, &mut next);
+        *device = next;
+    }
+
     fn day(&mut self, device: &mut Directory, event: Event) {
-        // The store has a log from the first complete upload on.
-        let has_log = self.term > 0 || self.uploaded_cursor.is_some();
         match event {
             Event::Trouble(state) => self.trouble = (state, self.random.u32(1..8)),
             Event::Rename => {
                 let path = self.new_directory(device.shards).path;
                 std::fs::rename(std::mem::replace(&mut device.path, path), &device.path).unwrap();
             }
-            Event::Backup => {
-                let path = self.new_directory(device.shards).path;
-                let engine = self.open(device, self.trouble.0);
-                engine.backup(&path).wait().unwrap();
-                drop(engine.close_timeout(Duration::ZERO));
-                if let Some((previous, _)) = self.backup.replace((path, device.shards)) {
-                    std::fs::remove_dir_all(previous).unwrap();
-                }
-            }
-            Event::Trial if has_log => self.trial(device),
-            Event::Takeover if has_log => self.takeover(device),
-            Event::Restore if has_log && let Some((backup, shards)) = self.backup.clone() => {
+            Event::Backup => self.back_up(device),
+            Event::Trial => self.trial(device),
+            Event::Takeover => self.takeover(device),
+            Event::Restore if let Some((backup, shards)) = self.backup.clone() => {
                 self.discard(device);
                 *device = self.new_directory(shards);
                 thalweg::restore(&backup, &device.path).unwrap();
                 self.take_over(device);
             }
-            Event::NewDisk if has_log => {
+            Event::NewDisk => {
                 self.discard(device);
                 *device = self.resume();
+            }
+            Event::Deploy => self.deploy(device),
+            Event::NewCustomer => {
+                let engine = self.open(device, self.trouble.0);
+                self.customers.add(&engine);
+                self.close(engine, device, Some(Duration::ZERO));
+            }
+            Event::Erasure => {
+                let engine = self.open(device, State::Up);
+                self.customers.erase_oldest(&engine);
+                self.close(engine, device, None);
             }
             _ => {}
         }
@@ -377,21 +286,22 @@ impl World {
 fn simulate(seed: u64) {
     let mut world = World::new(seed);
     let mut events = Vec::from_iter(EVENTS.iter().flat_map(|&(event, count)| vec![event; count]));
-    events.resize(DAYS, Event::Ordinary);
+    events.resize(DAYS - DAYS_WITHOUT_STORE, Event::Ordinary);
     world.random.shuffle(&mut events);
     let mut device = world.new_directory(1);
+    world.add_store(&device);
     for (day, event) in events.into_iter().enumerate() {
         println!("seed {seed}, day {day}: {event:?}, {:?}", world.trouble.0);
         world.day(&mut device, event);
         skip_seconds((DAY_MS / 1000) as i64);
     }
     let engine = world.open(&device, State::Up);
-    upload(&engine).unwrap();
+    world.upload(&engine, &device);
     world.check(&engine, &device, State::Up);
     world.ledger.check_uploaded(None);
     let on_disk = engine.partition(READINGS).unwrap().describe().wait().unwrap();
     assert!(on_disk.log_end.0 - on_disk.local_start.0 < 200, "retention does not free the disk: {on_disk:?}");
-    engine.close().unwrap();
+    world.close(engine, &device, None);
     let objects = block_on(world.bucket.list("segment/", "", usize::MAX)).unwrap().len();
     let used = block_on(read_catalog(&world.bucket)).unwrap().objects.len();
     println!("the store has {objects} objects, of which {used} are in use");
