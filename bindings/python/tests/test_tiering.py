@@ -83,6 +83,20 @@ class Tiering(Case):
         with thalweg.open_archive(self.store) as archive:
             self.assertEqual(values(archive.partition("events").read()), [b"last"])
 
+    def test_a_partition_that_is_older_than_the_store_is_undecided(self):
+        store = self.folder / "store"
+        with thalweg.open(self.data, small=True) as log:
+            log.partition("events", create=True).append("earlier")
+        with thalweg.open(self.data, store=store, small=True) as log:
+            events = log.partition("events")
+            with self.assertRaisesRegex(thalweg.InvalidError, 'undecided whether to upload "events"'):
+                log.upload()
+            with self.assertRaisesRegex(thalweg.InvalidError, "must state `tiered`"):
+                events.configure({"retention.age_max_ms": 1000})
+            events.configure({"tiered": True})
+        with thalweg.open_archive(store) as archive:
+            self.assertEqual(values(archive.partition("events").read()), [b"earlier"])
+
     def test_bad_input_is_refused(self):
         log = self.open().log
         for message, call in [

@@ -156,3 +156,15 @@ fn a_subscription_reads_the_store_and_an_archive_lists_what_it_holds() {
     let listed = without_settings(&home, "log list --store bucket");
     assert!(listed.quiet().contains("30days") && !listed.quiet().contains(" 0 B"), "{listed:?}");
 }
+
+#[test]
+fn a_partition_that_is_older_than_the_store_is_named_until_it_is_decided() {
+    let home = Home::new();
+    home.run("log append p a b --create").succeeds();
+    let ran = home.run("log append p c --store bucket");
+    assert!(ran.succeeds().contains('2') && format!("{ran:?}").contains("undecided"), "{ran:?}");
+    home.run("log configure p --retention-age 1h").fails(1, &["add --tiered true or --tiered false"]);
+    home.run("log configure p --retention-age 1h --tiered true").quiet();
+    home.run("recover --from bucket --data-dir new --yes").succeeds();
+    assert_eq!(home.run("log read p --data-dir new").quiet(), "a\nb\nc\n");
+}

@@ -145,7 +145,7 @@ fn empty_partitions_and_the_latest_settings_survive_a_recovery() {
     engine.create("local", plain().with_tiered(false)).unwrap();
     fill(&engine.partition("again").unwrap(), 3);
     upload(&engine).unwrap();
-    changed.configure(hour()).wait().unwrap();
+    changed.configure(hour().with_tiered(true)).wait().unwrap();
     begun.begin_at(Offset(1000)).wait().unwrap();
     ["deleted", "again"].iter().for_each(|name| engine.delete(name).unwrap());
     engine.create("again", plain().with_compact(true)).unwrap();
@@ -257,7 +257,7 @@ fn changes_reach_the_store_without_a_call() {
     };
     let p = engine.create("p", plain()).unwrap();
     until((false, None));
-    p.configure(hour()).wait().unwrap();
+    p.configure(hour().with_tiered(true)).wait().unwrap();
     until((true, None));
     fill(&p, 2);
     seek(&engine, "s", "p", 2);
@@ -269,7 +269,7 @@ fn a_close_in_an_outage_reports_each_kind_of_change_that_the_store_lacks() {
     let dir = new_folder();
     let changes: [fn(&Engine); 3] = [
         |engine| drop(engine.create("p", plain()).unwrap()),
-        |engine| _ = engine.partition("p").unwrap().configure(hour()).wait().unwrap(),
+        |engine| _ = engine.partition("p").unwrap().configure(hour().with_tiered(true)).wait().unwrap(),
         |engine| seek(engine, "s", "p", 0),
     ];
     for change in changes {

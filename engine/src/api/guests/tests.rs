@@ -91,7 +91,7 @@ fn the_version_has_these_bytes() {
         Reply::Backup(super::backup::BackupState::Unknown),
     ];
     replies.iter().for_each(|reply| encode(&mut bytes, 0, reply));
-    assert_eq!((super::protocol::VERSION, bytes.len(), crc32c::crc32c(&bytes)), (1, 435, 4_153_556_450));
+    assert_eq!((super::protocol::VERSION, bytes.len(), crc32c::crc32c(&bytes)), (2, 414, 1_046_456_569));
 }
 
 #[test]
