@@ -6,6 +6,7 @@ pub use crate::api::backup::RestoreExt;
 pub use crate::api::engine::{is_shared_handle, own_tier};
 pub use crate::api::erase::{CURSORS_PARTITION, EraseFuture, Erasers};
 pub use crate::api::feed::Feed;
+pub use crate::api::fetching::clean_end_of;
 pub use crate::api::fetching::retry_fetch;
 pub use crate::api::guests::opening::open_shared;
 pub use crate::api::log_ext::LogExt;
@@ -13,7 +14,7 @@ pub use crate::api::memory::{FittedLog, adopt_directory, fit_log};
 pub use crate::api::owned::abandon;
 pub use crate::api::partition_ext::PartitionExt;
 pub use crate::api::reader::tombstones::Tombstones;
-pub use crate::api::reader::{storing_position, with_level};
+pub use crate::api::reader::{subscribed, with_level};
 pub use crate::api::shared::ViewExt;
 pub use crate::api::shared::checkpoint::{Checkpoint, Checksum, Discontinuity, Witness};
 #[cfg(feature = "planted")]

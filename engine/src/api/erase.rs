@@ -43,9 +43,9 @@ impl Log {
     /// Appends and reads continue meanwhile, and all other records keep their offsets and timestamps. The
     /// call replaces the WAL files and manifests, and rewrites each segment and object that holds a removed
     /// record. It deletes objects without the store's grace period. A compaction rewrites each compacted
-    /// partition that has changed since the last such call of this process, twice if it has tombstones. So
-    /// remove all records first, and then erase once. Even without `compact`, the store's copy of a partition
-    /// is compacted if its copy on disk was.
+    /// partition that has changed since the last such call of this process, twice if it has tombstones: first
+    /// for their values, on disk and in the store. So remove all records first, and then erase once. Even
+    /// without `compact`, the store's copy of a partition is compacted if its copy on disk was.
     ///
     /// It never changes a backup. [`Erased::remains`] names the kinds of copy that it could not reach. It
     /// does not cover a broker's object store, the object WAL, cursors in etcd, or the messages that your
@@ -107,18 +107,7 @@ impl Log {
         let (cursors, mut stored) = (cursors.filter(|_| !erased.remains.contains(&Remains::Cursors)), None);
         let erase_store = lock(&erasers.store).clone();
         if let Some(erase_store) = erase_store {
-            let mut ends = BTreeMap::new();
-            // A tiered partition is compacted on disk only in whole runs that the store has. So the records
-            // must be sealed before the store takes them.
-            if options.compact {
-                let sealed = self.erase_shards(EraseOptions::default(), None, Some(BTreeMap::new())).await?;
-                (ends, erased.rewritten_bytes) = (sealed.ends, sealed.erased.rewritten_bytes);
-            }
-            let store = erase_store(options).await.map_err(|error| self.ended().map_or(error, Into::into))?;
-            ends.iter_mut()
-                .for_each(|(id, end)| *end = store.ends.get(id).map_or(Offset(0), |it| *it.min(end)));
-            erased.remains.extend(store.erased.remains);
-            stored = Some(ends);
+            stored = Some(self.erase_in_store(&erase_store, options, &mut erased).await?);
         } else if let Some(reason) = self.tiered_refusal() {
             return Err(AppendError::NotOwner(reason).into());
         } else if self.data_dir().is_some_and(|it| !matches!(store_url(it), Ok(None))) {
@@ -129,6 +118,40 @@ impl Log {
         erased.rewritten_bytes += disk.rewritten_bytes;
         erased.remains.extend(disk.remains);
         Ok(erased)
+    }
+
+    /// Erases the store's copy. Returns how far each tiered partition may then be compacted on disk.
+    async fn erase_in_store(
+        &self,
+        erase_store: &StoreEraser,
+        options: EraseOptions,
+        erased: &mut Erased,
+    ) -> Result<BTreeMap<PartitionId, Offset>, EraseError> {
+        let mut sealed_ends = BTreeMap::new();
+        // A tiered partition is compacted on disk only in whole runs that the store has. So the records
+        // must be sealed before the store takes them.
+        if options.compact {
+            let sealed = self.erase_shards(EraseOptions::default(), None, Some(BTreeMap::new())).await?;
+            erased.rewritten_bytes += sealed.erased.rewritten_bytes;
+            sealed_ends = sealed.ends;
+        }
+        let run = async |options| {
+            let store = erase_store(options).await.map_err(|error| self.ended().map_or(error, Into::into))?;
+            let stored_end = |id| store.ends.get(id).copied().unwrap_or_default();
+            let ends = sealed_ends.iter().map(|(id, end)| (*id, stored_end(id).min(*end)));
+            Ok::<_, EraseError>((BTreeMap::from_iter(ends), store.erased.remains))
+        };
+        // The values leave both copies before a tombstone leaves either. A replay that begins after a
+        // tombstone is dropped is not told of it, and so must not find its value in the other copy.
+        if !sealed_ends.is_empty() && !options.keep_tombstones {
+            let values_only = EraseOptions { keep_tombstones: true, ..options };
+            let (ends, _) = run(values_only).await?;
+            let disk = self.erase_shards(values_only, None, Some(ends)).await?;
+            erased.rewritten_bytes += disk.erased.rewritten_bytes;
+        }
+        let (ends, remains) = run(options).await?;
+        erased.remains.extend(remains);
+        Ok(ends)
     }
 
     async fn erase_shards(

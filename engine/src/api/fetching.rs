@@ -163,7 +163,16 @@ pub struct Fetching {
     /// Where the request in flight begins. It is past `start` if compaction has removed the records there.
     from: Offset,
     has_passed_gaps: bool,
+    /// See [`clean_end_of`].
+    clean_end: Offset,
     ticket: Ticket<Result<Found, FetchError>>,
+}
+
+/// The clean end of the records that a completed fetch has returned, for
+/// [`Tombstones::check`](crate::internal::Tombstones::check).
+#[must_use]
+pub fn clean_end_of(fetching: &Fetching) -> Offset {
+    fetching.clean_end
 }
 
 impl Fetching {
@@ -175,7 +184,17 @@ impl Fetching {
         kind: FetchKind,
     ) -> Fetching {
         let ticket = send(partition, &link, ReadFrom::Offset(start), options, kind, false);
-        Fetching { partition, link, options, kind, start, from: start, has_passed_gaps: false, ticket }
+        Fetching {
+            partition,
+            link,
+            options,
+            kind,
+            start,
+            from: start,
+            has_passed_gaps: false,
+            clean_end: Offset(0),
+            ticket,
+        }
     }
 
     /// Blocks until the fetch completes.
@@ -201,6 +220,7 @@ impl Fetching {
     /// Builds the result from a response. Returns `None` if it has sent another request instead.
     fn take(&mut self, mut found: Found) -> Option<Fetched> {
         let Found { log_start, end, next, .. } = found;
+        self.clean_end = found.compacted.clean_end;
         if let (FetchKind::Record { .. }, [only]) = (self.kind, &found.unchecked[..])
             && let Some(block) = cut_block(&only.piece, &only.expected, &only.bounds)
         {

@@ -7,6 +7,8 @@ pub(super) mod scan;
 pub(crate) mod tombstones;
 
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -182,11 +184,19 @@ pub fn with_level(mut reader: Reader, level: ReadLevel) -> Reader {
 }
 
 /// Makes `reader` that of a position which its caller stores, and which has met `tombstones` so far.
-#[must_use]
-pub fn storing_position<S>(mut reader: Reader<S>, tombstones: Tombstones) -> Reader<S> {
+pub(super) fn storing_position<S>(mut reader: Reader<S>, tombstones: Tombstones) -> Reader<S> {
     reader.scan.options.stores_position = true;
     reader.scan.tombstones = tombstones;
     reader
+}
+
+/// Makes `reader` that of a subscription, whose checkpoints store `since` as their [`Tombstones::since`].
+/// The reader lowers it before it returns a value that a tombstone before that offset may delete.
+#[must_use]
+pub fn subscribed<S>(mut reader: Reader<S>, since: Arc<AtomicU64>) -> Reader<S> {
+    let tombstones = Tombstones::resumed(Offset(since.load(Ordering::SeqCst)));
+    reader.scan.shared_since = Some(since);
+    storing_position(reader, tombstones)
 }
 
 impl<S: Source> Reader<S> {

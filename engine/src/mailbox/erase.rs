@@ -13,8 +13,8 @@ pub struct EraseOptions {
     /// Compacts all compacted partitions up to their last durable record, regardless of `compact_lag_ms`.
     ///
     /// It also drops their tombstones regardless of `tombstone_age_ms`, because a key may be personal data
-    /// too. A reader that has not reached such a tombstone then fails with `MissedTombstones`.
-    /// A replica keeps its tombstones, and so
+    /// too. A reader that has not reached such a tombstone then fails with `MissedTombstones`, unless it is
+    /// a replay that began after the tombstone's values were gone. A replica keeps its tombstones, and so
     /// does a partition whose `tombstone_age_ms` is `u64::MAX`.
     pub compact: bool,
     /// With `compact`, leaves tombstones for their `tombstone_age_ms`, so that slow readers see them.

@@ -319,6 +319,8 @@ impl Unchecked {
 pub(crate) struct Compacted {
     /// The offset after the last tombstone that it has dropped.
     pub tombstones_end: Offset,
+    /// No tombstone before this offset deletes a value in the response. It is from before the read.
+    pub clean_end: Offset,
     /// Each value that it has removed from the response has a successor before this offset.
     pub successors_end: Offset,
 }

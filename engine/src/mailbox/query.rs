@@ -176,6 +176,8 @@ pub struct PartitionInfo {
     /// The offset after the last tombstone that compaction has dropped, on disk or in the store, or 0. A
     /// reader that was before it at that time may have missed a deletion.
     pub tombstones_end: Offset,
+    /// The tombstones before this offset have no value left on disk, so a replay of the disk may miss them.
+    pub clean_end: Offset,
 }
 
 /// A sealed segment that is unreadable or corrupt.

@@ -36,6 +36,12 @@ pub trait RemoteLog: Send + Sync + 'static {
         false
     }
 
+    /// The offset before which tombstones may expire on disk, because it has none of their values. A replay
+    /// of its records is not told of the tombstones that were dropped before. It must send no request.
+    fn clean_end(&self, _partition: PartitionId) -> Offset {
+        Offset(u64::MAX)
+    }
+
     /// An upper bound on the timestamps that it has of a partition. It is called with `stored_size`.
     fn newest_ms(&self, _partition: PartitionId) -> i64 {
         i64::MAX
@@ -270,6 +276,11 @@ impl RemoteFetch {
         self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
     }
 
+    /// Tells the reader that the store has no value of a tombstone before `end`. Call it before the read.
+    pub fn note_clean_end(&mut self, end: Offset) {
+        self.compacted.clean_end = self.compacted.clean_end.max(end);
+    }
+
     /// Tells the reader that the store has dropped tombstones before `end`.
     pub fn note_dropped_tombstones(&mut self, end: Offset) {
         self.compacted.tombstones_end = self.compacted.tombstones_end.max(end);
@@ -342,7 +353,11 @@ impl RemoteFetch {
                 viewed,
                 is_end_hidden,
                 // Compaction on disk has not changed the records in the store.
-                compacted: Compacted { successors_end: Offset(0), ..compacted },
+                compacted: Compacted {
+                    successors_end: Offset(0),
+                    clean_end: compacted.tombstones_end,
+                    ..compacted
+                },
             }),
             None => Err(request),
         }

@@ -58,12 +58,14 @@ pub(super) async fn compaction_of(
 fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
     let PartitionSettings { tombstone_age_ms, compact_lag_ms, .. } = stretch.config.values;
     let end = stretch.runs.last().map_or(Offset(0), |run| run.end_offset);
-    let (grace_end, tombstone_age_ms) = match stretch.age {
+    let tombstone_age_ms = match stretch.age {
         // A tombstone's age counts from its first compaction. That time is lost on restart, but it was after
         // `compact_lag_ms`.
-        AgeRule::Topic => (scan.keys.end().unwrap_or(end), tombstone_age_ms.saturating_add(compact_lag_ms)),
-        _ => (stretch.log_end, tombstone_age_ms),
+        AgeRule::Topic => tombstone_age_ms.saturating_add(compact_lag_ms),
+        _ => tombstone_age_ms,
     };
+    // The grace period begins when a tombstone's values go, because a replay may have just read them.
+    let grace_end = scan.keys.end().unwrap_or(end);
     let seen_to =
         tombstone_horizon(&core.reactor, &core.state, stretch, grace_end).min(stretch.tombstones_to);
     if let Some(state) = core.state_mut().compaction.get_mut(&stretch.partition) {
@@ -142,7 +144,9 @@ pub(super) async fn copy_stretch(
     }
     repacker.flush(writer).await?;
     // A run with an undecodable batch is not marked as compacted, so that it can be compacted later.
-    writer.end_run(end, compaction.is_some_and(|rule| rule.unread_from.get() >= end));
+    // A plain copy keeps the mark, from which views and later openings take the clean end.
+    let is_compacted = compaction.map_or(end <= stretch.clean_to, |rule| rule.unread_from.get() >= end);
+    writer.end_run(end, is_compacted);
     Ok((end < last.end_offset).then_some(end))
 }
 

@@ -35,6 +35,8 @@ pub(super) struct Stretch {
     pub age: AgeRule,
     /// Offsets below it have been compacted.
     pub compacted_to: Offset,
+    /// The same, up to the first batch that compaction could not decode.
+    pub clean_to: Offset,
     /// Old tombstones before this offset may be removed.
     pub tombstones_to: Offset,
     /// See [`erasable_to`].
@@ -86,7 +88,11 @@ fn tombstones_to(state: &State, id: PartitionId, partition: &Partition) -> Offse
     // A trim that is in flight does not account for a compaction that starts now.
     let leaves_disk = partition.config.retention != Retention::default();
     let stay = leaves_disk || state.has_remote_prefix(id, partition);
-    if stay { Offset(0) } else { kept.range.end.min(most) }
+    if stay || !partition.config.compact {
+        return Offset(0);
+    }
+    let stored_to = if partition.config.tiered { kept.by.clean_end(id) } else { Offset(u64::MAX) };
+    kept.range.end.min(stored_to).min(most)
 }
 
 /// The offset before which an erasure removes tombstones, whatever their age.
@@ -143,6 +149,7 @@ fn add_stretches(
             compact,
             age: state.age_rule(partition),
             compacted_to: partition.compacted_to,
+            clean_to: partition.compacted_to.min(partition.clean_end()),
             tombstones_to: tombstones_to(state, id, partition),
             erases_to: erasable_to(state, id, partition),
             log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
@@ -222,6 +229,7 @@ mod tests {
             },
             compact: matches!(partition, 6 | 7),
             compacted_to: Offset((partition == 6).into()),
+            clean_to: Offset(0),
             tombstones_to: Offset(u64::MAX),
             erases_to: Offset(0),
             log_end: Offset(99),

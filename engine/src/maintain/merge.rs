@@ -36,6 +36,8 @@ struct Merged {
 struct Compacted {
     id: PartitionId,
     end: Offset,
+    /// No tombstone before this offset has a value left.
+    clean_to: Offset,
     /// No tombstone lies before this offset.
     erased_to: Offset,
     /// See [`Target::tried_to`](crate::state::erasure::Target::tried_to).
@@ -122,6 +124,7 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     }
     if !planted(Planted::MergedRemovedEarly) {
         adopt(&core.reactor, &core.state, &built, &replaced).await;
+        note_clean(core, &compacted);
         remove_merged(core, inputs).await;
     }
     for Compacted { id, erased_to, tried_to, .. } in compacted {
@@ -133,6 +136,15 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     metrics.segments_merged += inputs.len() as u64;
     metrics.rewritten_bytes += built.iter().map(|built| built.meta.file_bytes).sum::<u64>();
     Ok(())
+}
+
+/// Raises the clean ends, once no new read can find the values that the merge has removed.
+fn note_clean(core: &Core, compacted: &[Compacted]) {
+    for Compacted { id, clean_to, .. } in compacted {
+        if let Some(partition) = core.state_mut().partitions.get_mut(*id) {
+            partition.note_clean_to(*clean_to);
+        }
+    }
 }
 
 /// Records the dropped tombstones before any reader can find them gone. Returns the manifest's changes.
@@ -239,10 +251,11 @@ async fn write_round(
         }
         if let Some((rule, last)) = compaction.zip(stretch.runs.last()) {
             let end = rule.end(last.end_offset);
-            let clean_to = end.max(stretch.compacted_to).min(last.end_offset);
-            let erased_to = rule.first_tombstone.get().min(rule.unread_from.get()).min(clean_to);
-            let tried_to = rule.erases_to.min(clean_to);
-            merged.compacted.push(Compacted { id: stretch.partition, end, erased_to, tried_to });
+            let scanned_to = end.max(stretch.compacted_to).min(last.end_offset);
+            let clean_to = scanned_to.min(rule.unread_from.get());
+            let erased_to = rule.first_tombstone.get().min(clean_to);
+            let tried_to = rule.erases_to.min(scanned_to);
+            merged.compacted.push(Compacted { id: stretch.partition, end, clean_to, erased_to, tried_to });
             let dropped = Some(rule.tombstones_end.get()).filter(|end| *end > Offset(0));
             merged.tombstones.extend(dropped.map(|end| (stretch.partition, end)));
         }

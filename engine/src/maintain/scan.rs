@@ -143,6 +143,19 @@ impl KeyFilter {
         self.rule.tombstones_end.get()
     }
 
+    /// Whether a tombstone may remain before its [`end`](Self::end).
+    #[must_use]
+    pub fn has_kept_tombstones(&self) -> bool {
+        self.rule.first_tombstone.get().min(self.rule.unread_from.get()) < self.end()
+    }
+
+    /// The offset before which the remaining tombstones have no value left, if any remains.
+    #[must_use]
+    pub fn clean_end(&self) -> Option<Offset> {
+        let clean_end = self.end().min(self.rule.unread_from.get());
+        (self.rule.first_tombstone.get() < clean_end).then_some(clean_end)
+    }
+
     /// Sets what the age of tombstones counts from.
     pub fn set_age_rule(&mut self, rule: AgeRule) {
         self.rule.age = rule;

@@ -24,5 +24,6 @@ pub(crate) fn describe(state: &State, id: PartitionId) -> Option<PartitionInfo> 
         segments: partition.runs.count(),
         merged: partition.runs.merged(),
         tombstones_end: partition.tombstones_end,
+        clean_end: partition.clean_end(),
     })
 }

@@ -95,6 +95,7 @@ pub(super) fn response(state: &State, partition: &Partition, request: &FetchRequ
         is_end_hidden: hidden_end(state, request).is_some(),
         compacted: Compacted {
             tombstones_end: partition.tombstones_end,
+            clean_end: partition.clean_end(),
             successors_end: partition.compacted_to,
         },
         ..Found::default()
@@ -245,12 +246,15 @@ fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: B
         return;
     }
     state.disk_fetches += 1;
+    // A compaction may end during the read, which still returns the values that it has removed.
+    let clean_end = state.partitions.get(request.partition).map_or(Offset(0), Partition::clean_end);
     drop(state);
     let task_core = core.clone();
     core.reactor.spawn(async move {
         match read_plan(&task_core, &request, plan, bounds).await {
-            Outcome::Done(answer) => {
-                if answer.is_ok() {
+            Outcome::Done(mut answer) => {
+                if let Ok(found) = &mut answer {
+                    found.compacted.clean_end = clean_end;
                     report_success(&task_core, &request.attempts);
                 }
                 // The read and the pause before the next lookup may each be short enough to poll through.

@@ -286,7 +286,9 @@ impl LiveShard {
         for (id, partition) in state.partitions.iter_mut() {
             self.names.insert(partition.name.clone(), id);
             old.partitions.get(id).into_iter().for_each(|earlier| partition.succeed(earlier));
-            let facts = |it: &Partition| (it.log_start, it.flushed, it.tombstones_end, it.is_compacted());
+            let facts = |it: &Partition| {
+                (it.log_start, it.flushed, it.tombstones_end, it.clean_end(), it.is_compacted())
+            };
             if old.partitions.get(id).map(facts) != Some(facts(partition)) {
                 self.unreported.push(id);
             }

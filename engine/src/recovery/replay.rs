@@ -282,7 +282,10 @@ pub(super) fn sealed_state(
     let mut state = empty_state(place, &loaded.manifest, sizes, region);
     for (id, meta) in &loaded.manifest.partitions {
         state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
-        state.partitions.get_mut(*id).into_iter().for_each(|it| it.tombstones_end = meta.tombstones_end);
+        if let Some(partition) = state.partitions.get_mut(*id) {
+            partition.tombstones_end = meta.tombstones_end;
+            partition.note_clean_to(meta.tombstones_end);
+        }
     }
     for (id, epochs) in &loaded.manifest.epochs {
         if let Some(partition) = state.partitions.get_mut(*id) {

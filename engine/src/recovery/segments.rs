@@ -60,6 +60,7 @@ fn add_footer(state: &mut State, loaded: &StoredManifest, found: &FoundSegment) 
                 partition.runs.insert(RunRef { end_offset, ..whole });
                 if run.compacted {
                     partition.compacted_to = partition.compacted_to.max(end_offset);
+                    partition.note_clean_to(end_offset);
                 }
                 if run.base_offset < partition.log_start || end_offset < run.end_offset {
                     let kept = whole.bytes_before(end_offset) - whole.bytes_before(partition.log_start);

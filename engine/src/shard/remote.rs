@@ -73,6 +73,9 @@ pub(crate) fn record_dropped(
     core.reactor.spawn(async move {
         let has_version_3 = !task_core.manifest.lock().await.manifest.history.openings().is_empty();
         let changes = note_dropped(&task_core, &[(id, end)], has_version_3);
+        if let Some(partition) = task_core.state_mut().partitions.get_mut(id) {
+            partition.note_clean_to(partition.tombstones_end.min(end));
+        }
         let committed = if changes.is_empty() { Ok(()) } else { task_core.commit_manifest(changes).await };
         reply.0.fill(Some(committed.map_err(|error| error.to_string())));
         task_core.task_ended();
@@ -98,6 +101,7 @@ pub(crate) fn pass_answer(
             compacted: Compacted {
                 tombstones_end: partition.tombstones_end.max(found.compacted.tombstones_end),
                 successors_end,
+                ..found.compacted
             },
             ..found
         }

@@ -109,6 +109,8 @@ pub(crate) struct Partition {
     pub compacted_to: Offset,
     /// The offset after the last tombstone that compaction has dropped.
     pub tombstones_end: Offset,
+    /// See [`clean_end`](Self::clean_end). Unlike `compacted_to`, it rises only once the values are gone.
+    clean_to: Offset,
     /// The offsets that other threads read without sending a request to the shard.
     shown: Option<Watermarks>,
     /// The partition's deletion is in flight. It accepts nothing new, and is kept until that is durable.
@@ -139,6 +141,7 @@ impl Partition {
             touched: WalSequence(0),
             compacted_to: Offset(0),
             tombstones_end: Offset(0),
+            clean_to: Offset(0),
             shown: None,
             deleting: false,
             is_in_open_group: false,
@@ -180,6 +183,17 @@ impl Partition {
     /// Whether the partition is compacted by key, or was in the past.
     pub(crate) fn is_compacted(&self) -> bool {
         self.config.compact || self.compacted_to > Offset(0)
+    }
+
+    /// The offset before which no tombstone has a value left on disk.
+    pub(crate) fn clean_end(&self) -> Offset {
+        self.clean_to.max(self.log_start)
+    }
+
+    /// Raises the [clean end](Self::clean_end). It must also cover the tombstones that tiered storage or an
+    /// earlier process has dropped, or no replay could pass their offsets.
+    pub(crate) fn note_clean_to(&mut self, end: Offset) {
+        self.clean_to = self.clean_to.max(end);
     }
 
     /// A shared handle through which other threads read the partition's offsets without a request.

@@ -72,6 +72,7 @@ async fn write_format_1(bucket: &Bucket, runs: u64) {
             retention,
             start: Offset(0),
             tombstones_end: Offset(0),
+            clean_end: Offset(0),
             cursors: Default::default(),
         }
     };

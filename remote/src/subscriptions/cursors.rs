@@ -1,10 +1,11 @@
 //! Where subscriptions keep their cursors.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use thalweg::internal::Tombstones;
-use thalweg::{Log, Offset, Partition, PartitionId};
+use thalweg::internal::{LogExt, Tombstones};
+use thalweg::{Log, Offset, Partition, PartitionId, PartitionInfo};
 use thalweg_io::mutex::lock;
 use tokio::runtime::Handle;
 
@@ -29,6 +30,21 @@ pub(crate) enum Move {
 pub(crate) trait CursorStore: Send + Sync {
     /// Changes a cursor durably, and returns where it is then.
     fn apply(&self, subscription: &str, partition: &Partition, change: Move) -> Operation<Option<Offset>>;
+
+    /// The `since` of the replay that [`Move::Resume`] has begun or resumed, if it has.
+    fn replay(&self, _subscription: &str, _partition: &Partition) -> Option<Arc<AtomicU64>> {
+        None
+    }
+}
+
+/// The [`Tombstones::since`] of each subscription whose reader is replaying a compacted partition. A
+/// checkpoint must excuse no dropped tombstone that the reader needs, so the reader shares it.
+#[derive(Default)]
+struct Replays(Mutex<BTreeMap<(PartitionId, String), Arc<AtomicU64>>>);
+
+/// The [`Tombstones::since`] of a position that is chosen now.
+pub(super) fn chosen_since(offset: Offset, info: Option<&PartitionInfo>) -> Offset {
+    info.map_or(Offset(0), |info| Tombstones::chosen(offset, info.tombstones_end, info.clean_end).since())
 }
 
 /// The cursors of a log's subscriptions. Cheap to clone.
@@ -37,9 +53,7 @@ pub struct Cursors {
     metadata: Arc<dyn Metadata>,
     /// Runs the requests to a store outside the log.
     runtime: Option<Handle>,
-    /// The subscriptions whose readers are replaying a compacted partition. A checkpoint must excuse the same
-    /// dropped tombstones as the reader does, and no others.
-    replays: Arc<Mutex<BTreeMap<(PartitionId, String), Tombstones>>>,
+    replays: Arc<Replays>,
 }
 
 impl Cursors {
@@ -53,7 +67,7 @@ impl Cursors {
     /// [`OpenError`].
     pub fn in_log(log: &Log) -> Result<Cursors, OpenError> {
         include_cursors_in_erasure(log);
-        Ok(Cursors { metadata: Arc::new(Embedded::open(log)?), runtime: None, replays: Arc::default() })
+        Ok(Cursors { metadata: Arc::new(Embedded::open(log)?), runtime: None, replays: log.extension() })
     }
 
     /// The subscription `name` of a partition. Nothing is stored before its first checkpoint.
@@ -80,50 +94,46 @@ impl Cursors {
         let id = self.runtime.is_none().then(|| partition.id());
         let key = (partition.id(), subscription.to_owned());
         let info = partition.describe().await;
-        let dropped_end = info.as_ref().map_or(Offset(0), |info| info.tombstones_end);
-        let end = info.as_ref().map_or(Offset(0), |info| info.flushed);
-        let since = match change {
-            Move::Forward(next) if next < dropped_end => {
-                let stored = cursor.apply(id, Move::Nowhere, None).await?;
-                let replay = lock(&self.replays).get(&key).copied();
-                let mut tombstones = replay.unwrap_or_else(|| rule_of(stored));
-                // If the check fails, it excuses nothing more, and the next reader is refused.
-                let offset =
-                    if replay.is_some() { next } else { stored.map_or(Offset(0), |it| Offset(it.offset)) };
-                let _ = tombstones.check(offset, dropped_end, end);
-                tombstones.since()
+        let since = match (change, self.replay(subscription, partition)) {
+            (Move::Forward(_), Some(replay)) => Offset(replay.load(Ordering::SeqCst)),
+            (Move::Forward(next), None) if info.as_ref().is_some_and(|info| next < info.clean_end) => {
+                match cursor.apply(id, Move::Nowhere, None).await?.filter(|it| it.offset > 0) {
+                    Some(stored) => Offset(stored.since.unwrap_or_default()),
+                    None => chosen_since(next, info.as_ref()),
+                }
             }
-            _ => dropped_end,
+            (Move::To(next), _) => chosen_since(next, info.as_ref()),
+            _ => Offset(0),
         };
         let progress = cursor.apply(id, change, Some(since.0)).await?;
-        let (offset, mut replays) = (progress.map(|it| Offset(it.offset)), lock(&self.replays));
-        let replay = match change {
-            Move::Resume => {
-                let (mut tombstones, offset) = (rule_of(progress), offset.unwrap_or_default());
-                if !tombstones.check(offset, dropped_end, end) {
-                    let (subscription, partition) = (subscription.into(), partition.name().to_owned());
+        let offset = Offset(progress.map_or(0, |it| it.offset));
+        let replays = &mut *lock(&self.replays.0);
+        match (change, info) {
+            (Move::Resume, Some(info)) => {
+                let mut tombstones =
+                    Tombstones::resumed(Offset(progress.and_then(|it| it.since).unwrap_or(0)));
+                let end = info.tombstones_end;
+                if !tombstones.check(offset, end, info.clean_end) {
+                    let subscription = subscription.into();
                     return Err(LogError::MissedTombstones {
                         subscription,
-                        partition,
+                        partition: info.name,
                         offset,
-                        end: dropped_end,
+                        end,
                     });
                 }
-                info.is_some_and(|info| info.config.compact).then_some(tombstones)
+                if offset < tombstones.since() || offset == Offset(0) && info.config.compact {
+                    replays.insert(key, Arc::new(tombstones.since().0.into()));
+                } else {
+                    replays.remove(&key);
+                }
             }
-            Move::Nowhere | Move::Forward(_) => replays.get(&key).copied(),
-            Move::To(_) | Move::Delete => None,
-        };
-        match replay.filter(|it| it.is_replaying_at(offset.unwrap_or_default())) {
-            Some(replay) => replays.insert(key, replay),
-            None => replays.remove(&key),
-        };
-        Ok(offset)
+            (Move::Nowhere, _) => {}
+            (Move::Forward(_), _) if offset == Offset(0) || offset < since => {}
+            _ => _ = replays.remove(&key),
+        }
+        Ok(progress.map(|_| offset))
     }
-}
-
-fn rule_of(progress: Option<Progress>) -> Tombstones {
-    Tombstones::resumed(Offset(progress.and_then(|it| it.since).unwrap_or_default()))
 }
 
 impl CursorStore for Cursors {
@@ -139,6 +149,10 @@ impl CursorStore for Cursors {
             };
             runtime.spawn(work).await.map_err(stopped)?
         })
+    }
+
+    fn replay(&self, subscription: &str, partition: &Partition) -> Option<Arc<AtomicU64>> {
+        lock(&self.replays.0).get(&(partition.id(), subscription.to_owned())).cloned()
     }
 }
 

@@ -3,10 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::internal::{Tombstones, storing_position};
+use thalweg::internal::subscribed;
 use thalweg::{AppendError, Offset, Partition, ReadFrom, Reader};
 use thalweg_io::fork::Origin;
 
+use super::cursors::chosen_since;
 use super::{CursorStore, LogError, Move, Operation};
 
 const NAME_BYTES_MAX: usize = 249;
@@ -43,9 +44,11 @@ impl Subscription {
             let info = this.partition.describe().await;
             let position = this.apply(Move::Resume).await?;
             this.check_within(position.unwrap_or_default()).await?;
-            let tombstones = Tombstones::resumed(info.map_or(Offset(0), |info| info.tombstones_end));
+            let since = this.store.replay(&this.name, &this.partition).unwrap_or_else(|| {
+                Arc::new(chosen_since(position.unwrap_or_default(), info.as_ref()).0.into())
+            });
             let reader = this.partition.read(position.map_or(ReadFrom::Earliest, ReadFrom::Offset));
-            Ok(storing_position(reader, tombstones))
+            Ok(subscribed(reader, since))
         })
     }
 

@@ -15,7 +15,7 @@ use thalweg_io::mutex::lock;
 
 use super::error::TierError;
 use super::manifest::catalog::{Catalog, PartitionEntry};
-use super::manifest::edit::{Change, TieredPartition};
+use super::manifest::edit::{CLEAN_END_CURSOR, Change, TieredPartition};
 use crate::leases::embedded::PARTITION;
 use crate::leases::progress::{self, Progress};
 use crate::leases::{Embedded, Metadata, keys};
@@ -65,6 +65,8 @@ impl LocalCursors {
             let values = BTreeMap::from_iter(listing.entries.iter().map(|it| (&it.key, &it.value)));
             for entry in &listing.entries {
                 if let Some((subscription, name)) = keys::split_progress(&entry.key)
+                    // A recovery by release 0.3.0 restores that one too.
+                    && subscription != CLEAN_END_CURSOR
                     && let Ok(id) = log.partition(name).map(|it| it.id())
                     && values
                         .get(&keys::subscribed(&subscription, name))

@@ -108,7 +108,7 @@ impl ReadOnlyTier {
         let cache_bytes = TierConfig::default().resolved().cache_bytes;
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), cache_bytes / 2));
         // The limit applies only beside commits, which this process does not see.
-        let new = || Reader::new(store.clone(), index, cache_bytes, ReadLimit::new(u64::MAX));
+        let new = || Reader::new(store.clone(), index, cache_bytes, ReadLimit::new(u64::MAX), || false);
         let inner = Inner {
             reader: crate::threads::in_context(&runtime, new)?,
             runtime,

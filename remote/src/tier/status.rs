@@ -307,6 +307,12 @@ impl Shared {
         }
     }
 
+    /// A function that tells whether the tier belongs to a program's log. It does not keep the tier alive.
+    pub(crate) fn is_embedded(self: &Arc<Self>) -> impl Fn() -> bool + Send + Sync + use<> {
+        let shared = Arc::downgrade(self);
+        move || shared.upgrade().is_some_and(|it| it.embedded.get().is_some())
+    }
+
     pub(crate) fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {
         let compactions = &mut lock(&self.counters).compactions;
         match compaction {

@@ -2,6 +2,7 @@
 //! subscription, and from the store.
 
 mod positions;
+mod replays;
 mod site;
 
 use std::collections::BTreeMap;
@@ -209,11 +210,48 @@ fn replays_a_compacted_partition_without_an_error(kind: Kind) {
     site.append([set("old"), Record::tombstone("old")].into_iter().chain((0..150).map(set)));
     site.compact(false);
     site.append([set("new"), Record::tombstone("new"), set("last")]);
+    site.compact(true);
     let (mut reader, mut keys) = (site.open(EARLIEST).until(LATEST), BTreeMap::new());
     apply(&mut *reader, &mut keys, 1).unwrap();
     site.compact(false);
     apply(&mut *reader, &mut keys, usize::MAX).unwrap();
     assert_eq!(keys.len(), 151);
+}
+
+/// A log whose first key has a tombstone after more records than a reader fetches ahead.
+fn with_a_distant_tombstone(kind: Kind) -> Site {
+    let site = Site::new(kind, true);
+    let between = (0..500).map(set);
+    site.append([set("alice")].into_iter().chain(between).chain([Record::tombstone("alice"), set("last")]));
+    site
+}
+
+fn fails_a_replay_that_has_read_the_value_of_an_erased_tombstone(kind: Kind) {
+    let site = with_a_distant_tombstone(kind);
+    let mut readers = [site.open(EARLIEST), site.open(EARLIEST).until(LATEST)];
+    for reader in &mut readers {
+        assert_eq!(take(&mut **reader, 1), Ok(vec![0]));
+    }
+    let mut skipping = (kind != Kind::Prefix).then(|| site.open(EARLIEST).until(LATEST).skip_trimmed());
+    if let Some(skipping) = &mut skipping {
+        assert_eq!(take(&mut **skipping, 1), Ok(vec![0]));
+    }
+    site.compact(false);
+    for reader in &mut readers {
+        fails(take(&mut **reader, 501), "dropped tombstones up to 502");
+    }
+    if let Some(skipping) = &mut skipping {
+        assert_eq!(take(&mut **skipping, 501).unwrap().last(), Some(&502));
+    }
+}
+
+fn lets_a_replay_miss_a_tombstone_whose_value_was_gone(kind: Kind) {
+    let site = with_a_distant_tombstone(kind);
+    site.compact(true);
+    let mut reader = site.open(EARLIEST);
+    assert_eq!(take(&mut *reader, 1), Ok(vec![1]));
+    site.compact(false);
+    assert_eq!(take(&mut *reader, 500).unwrap().last(), Some(&502));
 }
 
 fn learns_that_its_partition_was_deleted(kind: Kind) {
@@ -281,6 +319,8 @@ for_every_reader!(
     fails_after_a_trim_until_it_seeks_or_skips,
     never_keeps_a_key_whose_tombstone_was_erased,
     replays_a_compacted_partition_without_an_error,
+    fails_a_replay_that_has_read_the_value_of_an_erased_tombstone,
+    lets_a_replay_miss_a_tombstone_whose_value_was_gone,
     learns_that_its_partition_was_deleted,
     gets_the_batches_of_compressed_units,
 );

@@ -90,6 +90,7 @@ fn a_subscription_resumes_a_replay_in_which_old_tombstones_were_dropped() {
     let site = Site::new(Kind::Subscription, true);
     let cache = site.subscription("cache");
     site.append([set("a"), set("b"), set("gone"), Record::tombstone("gone"), set("c")]);
+    site.compact(true);
     let mut reader = cache.reader().wait().unwrap();
     cache.checkpoint(reader.next().unwrap().unwrap().end_offset()).wait().unwrap();
     site.compact(false);

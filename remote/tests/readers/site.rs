@@ -1,6 +1,6 @@
 //! A log with one partition, and each kind of reader of it behind one interface.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -127,14 +127,18 @@ pub(super) struct Site {
     folder: tempfile::TempDir,
 }
 
+fn open_engine(kind: Kind, data: &Path, store: &Path) -> Engine {
+    match kind.needs_store() {
+        true => thalweg_remote::open(Config::small(data), store.to_str().unwrap()).unwrap(),
+        false => Engine::open(Config::small(data)).unwrap(),
+    }
+}
+
 impl Site {
     pub(super) fn new(kind: Kind, compact: bool) -> Site {
         let folder = tempfile::tempdir().unwrap();
         let (data, store) = (folder.path().join("data"), folder.path().join("store"));
-        let engine = match kind.needs_store() {
-            true => thalweg_remote::open(Config::small(&data), store.to_str().unwrap()).unwrap(),
-            false => Engine::open(Config::small(&data)).unwrap(),
-        };
+        let engine = open_engine(kind, &data, &store);
         let config = PartitionConfig::default().with_tiered(kind.needs_store()).with_compact(compact);
         let p = engine.create("p", config).unwrap();
         if kind == Kind::SharedTail {
@@ -143,6 +147,14 @@ impl Site {
         let view = matches!(kind, Kind::View | Kind::SharedTiered)
             .then(|| thalweg_remote::open_view(&data).unwrap());
         Site { kind, p, view, archive: Default::default(), names: AtomicU32::new(0), engine, folder }
+    }
+
+    /// Closes the log, and opens it again.
+    pub(super) fn restarted(self) -> Site {
+        let (data, store) = (self.path("data"), self.path("store"));
+        self.engine.close().unwrap();
+        let engine = open_engine(self.kind, &data, &store);
+        Site { p: engine.partition("p").unwrap(), engine, ..self }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use super::fetcher::{Fetcher, Wanted};
@@ -42,6 +43,8 @@ pub struct Scan {
     /// Whether it has returned no batch since the log chose its position, which may be inside a batch.
     is_placed_by_log: bool,
     pub(in crate::api) tombstones: Tombstones,
+    /// What a subscription stores as the `since` of its checkpoints. The reader only lowers it.
+    pub(super) shared_since: Option<Arc<AtomicU64>>,
     pub(super) skipped: u64,
     /// The appender that gave `position` to a reader from `Latest`, and may yet stop before it.
     appender: Option<Arc<AppenderStatus>>,
@@ -61,6 +64,7 @@ impl Scan {
             awaits_earliest: true,
             is_placed_by_log: true,
             tombstones: Tombstones::default(),
+            shared_since: None,
             skipped: 0,
             appender: None,
         }
@@ -165,18 +169,19 @@ impl Scan {
         is_valid.ok_or(FetchError::EndsAtTime(self.fetcher.partition))
     }
 
-    /// Fails if compaction has dropped a tombstone that the reader needs. The partition has the `offsets`.
+    /// Fails if compaction has dropped a tombstone that the reader needs: see [`Tombstones::check`].
     pub(in crate::api) fn check_tombstones(
         &mut self,
         dropped_end: Offset,
-        offsets: Range<Offset>,
+        clean_end: Offset,
+        log_start: Offset,
     ) -> Result<(), FetchError> {
-        let is_at_start = self.awaits_earliest || self.tombstones.is_new() && self.position <= offsets.start;
+        if let Some(since) = &self.shared_since {
+            since.fetch_min(clean_end.0, Ordering::SeqCst);
+        }
+        let is_at_start = self.awaits_earliest || self.tombstones.is_new() && self.position <= log_start;
         let offset = if is_at_start { Offset(0) } else { self.position };
-        // A replay that ends, and leaves no position behind, has each key as it was at its start or later.
-        let is_snapshot =
-            self.tombstones.began_as_replay() && !self.follows() && !self.options.stores_position;
-        if self.tombstones.check(offset, dropped_end, offsets.end) || is_snapshot || self.times().is_some() {
+        if self.tombstones.check(offset, dropped_end, clean_end) || self.times().is_some() {
             return Ok(());
         }
         if !self.options.skips_trimmed {
@@ -303,7 +308,11 @@ impl Scan {
             self.skip_earlier(&mut found.batches);
         }
         if !self.is_seeking {
-            self.check_tombstones(found.compacted.tombstones_end, found.log_start..found.end)?;
+            self.check_tombstones(
+                found.compacted.tombstones_end,
+                found.compacted.clean_end,
+                found.log_start,
+            )?;
         }
         self.awaits_earliest = false;
         if !self.follows() && !found.is_end_hidden {

@@ -17,6 +17,7 @@ pub(in crate::api) struct Summary {
     pub local_start: Offset,
     pub end: Offset,
     pub tombstones_end: Offset,
+    pub clean_end: Offset,
     pub is_tiered: bool,
     pub is_compacted: bool,
     /// A point in the shard's history at which the partition had its records before `end`. It is the default
@@ -84,6 +85,7 @@ impl ChangeFeed {
                     local_start: it.log_start,
                     end: it.flushed,
                     tombstones_end: it.tombstones_end,
+                    clean_end: it.clean_end(),
                     is_tiered: state.may_be_stored(id, it),
                     is_compacted: it.is_compacted(),
                     point: live.history_point(&state, id, it.flushed).unwrap_or_default(),

@@ -163,7 +163,7 @@ impl Checkpoint {
             }
         }
         let mut tombstones = Tombstones::resumed(self.since);
-        let continues = tombstones.check(self.next(), info.tombstones_end, info.flushed);
+        let continues = tombstones.check(self.next(), info.tombstones_end, info.clean_end);
         Ok(if continues { Ok(tombstones) } else { Err(Discontinuity::MissedTombstones(info.tombstones_end)) })
     }
 }

@@ -179,7 +179,7 @@ impl Shared {
         self.tail = None;
         // The position is chosen now, and not by the first fetch.
         let info = &self.attachment.found.info;
-        let checked = scan.check_tombstones(info.tombstones_end, self.info.log_start..info.flushed);
+        let checked = scan.check_tombstones(info.tombstones_end, info.clean_end, self.info.log_start);
         checked.map_err(|error| self.explain(error))
     }
 

@@ -15,6 +15,8 @@ use crate::leases::{Change, Entry, LeaseId, Listing, Revision};
 pub const PARTITION: &str = thalweg::internal::CURSORS_PARTITION;
 /// The header that names the lease a key is bound to.
 const LEASE_HEADER: &str = "lease";
+/// The most attempts to read the table.
+const LOADS_MAX: u32 = 5;
 
 /// Why the engine's metadata could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +110,18 @@ fn offset(revision: Revision) -> Offset {
     Offset(revision.0 - 1)
 }
 
+/// Reads the table. It starts over if an erasure drops tombstones meanwhile.
 fn load(partition: &Partition) -> Result<Table, OpenError> {
+    for _ in 1..LOADS_MAX {
+        match replay(partition) {
+            Err(OpenError::Read(FetchError::MissedTombstones { .. })) => {}
+            loaded => return loaded,
+        }
+    }
+    replay(partition)
+}
+
+fn replay(partition: &Partition) -> Result<Table, OpenError> {
     let mut table = Table::default();
     let mut reader = partition.read(ReadFrom::Earliest).to_end();
     for batch in &mut reader {

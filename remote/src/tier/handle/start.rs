@@ -244,7 +244,8 @@ impl Tier {
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), config.cache_bytes / 2));
         let limit = ReadLimit::new(config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64));
         let ((uploader, uploads), (maintainer, passes)) = (Commands::channel(), Commands::channel());
-        let reader = Reader::new(store.clone(), index.clone(), config.cache_bytes, limit);
+        let reader =
+            Reader::new(store.clone(), index.clone(), config.cache_bytes, limit, shared.is_embedded());
         let cx = Arc::new(Context {
             uploader: uploader.clone(),
             ranges: Ranges::new(log.clone(), Arc::new(Publisher::new(catalog.clone(), reader))),

@@ -16,6 +16,7 @@ use super::key_compaction::Compactions;
 use super::rewrites::Rewrites;
 use super::scrub::Scrub;
 use super::task::Job;
+use super::tombstones::droppable_to;
 use super::{gc, paging};
 use crate::store::{Failure, Operation, StoreError};
 use crate::tier::commands::Submitter;
@@ -87,7 +88,8 @@ pub(super) async fn compact(
         let mut settings = cx.shared.compaction(meta.id).unwrap_or(of_disk);
         settings.lag_ms = if options.compact { 0 } else { settings.lag_ms };
         let drops = options.compact && !options.keep_tombstones && settings.tombstone_age_ms < u64::MAX;
-        compactions.erase_tombstones(meta.id, if drops { end } else { info.tombstones_end });
+        let erases_to = if drops { droppable_to(cx, meta.id, end).await } else { info.tombstones_end };
+        compactions.erase_tombstones(meta.id, erases_to);
         part.erased.remains.extend((is_corrupt || !drops).then_some(Remains::Uncompacted));
         // Only a merge compacts on disk.
         if !is_corrupt && (options.compact || info.merged.is_some()) {

@@ -3,17 +3,17 @@
 //! That repairs corrupt objects. It also bounds the remote data of a partition that is not compacted in the
 //! store, such as the one with a broker's metadata.
 
-use thalweg::PartitionId;
 use thalweg::detail::ShardId;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::manifest::SegmentKind;
+use thalweg::{PartitionId, PartitionInfo};
 
-use super::key_compaction::{Compactions, note_dropped};
+use super::key_compaction::Compactions;
 use crate::tier::commands::Job;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry};
-use crate::tier::manifest::edit::{Change, TieredRun};
+use crate::tier::manifest::edit::{Change, TieredPartition, TieredRun};
 use crate::tier::upload::pipeline::{Completed, UploadPipeline};
 use crate::tier::upload::plan::{Lifetimes, plan};
 
@@ -91,16 +91,25 @@ pub(super) async fn replace(
     }
     compactions.forget(id);
     let changes = |catalog: &Catalog| {
-        if !catalog.partitions.get(&kept.meta.number).is_some_and(|now| now.runs.starts_with(&kept.runs)) {
-            return Vec::new();
-        }
+        let now = catalog.partitions.get(&kept.meta.number);
+        let Some(now) = now.filter(|now| now.runs.starts_with(&kept.runs)) else { return Vec::new() };
         let added = made.iter().map(|it| Change::Added {
             object: it.object,
             runs: it.runs.iter().map(|&run| TieredRun { partition: kept.meta.number, run }).collect(),
             replaces: kept.runs.iter().map(|placed| placed.file).collect(),
         });
-        let dropped = note_dropped(catalog, id, info.tombstones_end).filter(|_| !cx.is_shared());
-        dropped.into_iter().chain(added).collect()
+        follow_disk(&now.meta, &info).filter(|_| !cx.is_shared()).into_iter().chain(added).collect()
     };
     cx.commit(changes).await
+}
+
+/// The change to an entry whose records are replaced by the disk's. The disk may have dropped more tombstones
+/// than the store, and may have removed fewer values.
+fn follow_disk(meta: &TieredPartition, on_disk: &PartitionInfo) -> Option<Change> {
+    let wanted = TieredPartition {
+        tombstones_end: meta.tombstones_end.max(on_disk.tombstones_end),
+        clean_end: meta.clean_end.min(on_disk.clean_end),
+        ..meta.clone()
+    };
+    (wanted != *meta).then_some(Change::Partition(wanted))
 }

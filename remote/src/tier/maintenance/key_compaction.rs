@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use thalweg::detail::FileNumber;
 use thalweg::internal::record::is_ahead;
 use thalweg::internal::segment::ReadError;
-use thalweg::internal::{AgeExt, KeyFilter, KeyScan, PartitionExt};
+use thalweg::internal::{AgeExt, KeyFilter, KeyScan};
 use thalweg::{BatchView, Offset, PartitionId};
 use tokio::time::Instant;
 
@@ -24,12 +24,13 @@ use super::paging;
 use super::retention::{expire_to, present_retentions};
 use super::rewrite::{Rewrite, Stretch};
 use super::sources::Sources;
+use super::tombstones::{droppable_to, record_clean_ends, warn_readers};
 use crate::store::{ObjectStore, StoreError};
 use crate::tier::config::KeyCompaction;
 use crate::tier::context::Context;
 use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
-use crate::tier::manifest::edit::{Change, TieredPartition, object_name};
+use crate::tier::manifest::edit::{TieredPartition, object_name};
 
 /// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
@@ -52,6 +53,8 @@ struct Progress {
     next_seen: Option<(Offset, Instant)>,
     /// Tombstones before this offset are removed whatever their age.
     erases_to: Offset,
+    /// No tombstone lies before this offset, so an erasure need not read those records again.
+    erased_to: Offset,
 }
 
 fn records_before(kept: &PartitionEntry, end: Offset) -> u64 {
@@ -105,9 +108,10 @@ impl Compactions {
     /// Has the next compactions remove the tombstones before `end`. No compaction may be running.
     pub(super) fn erase_tombstones(&mut self, id: PartitionId, end: Offset) {
         let progress = self.progress.entry(id).or_default();
-        if end > progress.erases_to {
-            (progress.compacted_to, progress.erases_to) =
-                (progress.compacted_to.min(progress.erases_to), end);
+        let done_to = progress.erases_to.max(progress.erased_to);
+        if end > done_to {
+            progress.compacted_to = progress.compacted_to.min(done_to);
+            progress.erases_to = end;
         }
     }
 
@@ -213,25 +217,6 @@ async fn expire(cx: &Context, meta: &TieredPartition, end: Offset, before_ms: i6
     // After a read error, the scan still holds for the batches before it. The rewrite reports the error.
     let _ = visit_from(&*cx.store, &all.unwrap_or_default(), meta.start, |batch| Ok(scan.note(batch))).await;
     if scan.end() > meta.start { expire_to(cx, meta, scan.end()).await } else { Ok(()) }
-}
-
-/// Tells the log's readers that tombstones before `end` are dropped. Returns whether the store may drop them.
-async fn warn_readers(cx: &Context, id: PartitionId, end: Offset) -> bool {
-    let name = cx.catalog().of_id(id).filter(|_| !cx.is_shared()).map(|kept| kept.meta.name.clone());
-    let Some(partition) = name.and_then(|name| cx.partition(&name, id)) else { return true };
-    let recorded = partition.record_dropped_tombstones(end).await;
-    if let Some(Err(reason)) = &recorded {
-        cx.shared.failed(&std::io::Error::other(format!("cannot record dropped tombstones: {reason}")));
-    }
-    // For the readers that have only the store.
-    let note = |catalog: &Catalog| Vec::from_iter(note_dropped(catalog, id, end));
-    recorded == Some(Ok(())) && cx.commit(note).await.inspect_err(|error| cx.shared.failed(error)).is_ok()
-}
-
-/// The change that records tombstones which were dropped before `end`, unless the manifest knows of them.
-pub(super) fn note_dropped(catalog: &Catalog, id: PartitionId, end: Offset) -> Option<Change> {
-    let kept = catalog.of_id(id).filter(|kept| kept.meta.tombstones_end < end)?;
-    Some(Change::Partition(TieredPartition { tombstones_end: end, ..kept.meta.clone() }))
 }
 
 impl Compactions {
@@ -355,7 +340,9 @@ impl Compactions {
         let retentions = present_retentions(cx, expiring).await;
         for ((id, meta, settings, end, records), keys) in partitions.into_iter().zip(scanned) {
             let Ok(keys) = keys.inspect_err(|error| cx.shared.failed(error)) else { continue };
-            let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
+            let droppable_to = droppable_to(cx, id, end).await;
+            let seen_to =
+                self.progress.entry(id).or_default().seen_to(droppable_to, settings.tombstone_age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
             filter.erase_tombstones_before(self.progress[&id].erases_to);
             filter.set_age_rule(cx.log.age_rule(&meta.name, &meta.config));
@@ -409,11 +396,19 @@ impl Compactions {
             })
         }));
         let mut outcome = Ok(());
+        let mut finished = Vec::new();
         for step in join_all(steps).await {
             match step {
                 Ok(Some(running)) if running.next < running.end => self.running.push(running),
-                Ok(Some(running)) if self.is_unrepaired(cx, &running) => self.finish(cx, running).await,
+                Ok(Some(running)) if self.is_unrepaired(cx, &running) => finished.push(running),
                 ended => outcome = outcome.and(ended.map(drop)),
+            }
+        }
+        // Only tombstones that stay need the record, which costs a commit.
+        let clean_end = |it: &mut Running| Some((it.id, it.filter.get_mut().clean_end()?));
+        if record_clean_ends(cx, &Vec::from_iter(finished.iter_mut().filter_map(clean_end))).await {
+            for running in finished {
+                self.finish(cx, running).await;
             }
         }
         outcome
@@ -444,11 +439,15 @@ impl Compactions {
         first_stretch(&catalog, kept, runs, cx.config.object_bytes_max)
     }
 
-    async fn finish(&mut self, cx: &Context, Running { id, end, scanned_to, .. }: Running) {
+    async fn finish(&mut self, cx: &Context, Running { id, end, scanned_to, mut filter, .. }: Running) {
+        let droppable_to = droppable_to(cx, id, end).await;
         if let Some(progress) = self.progress.get_mut(&id) {
             progress.searched_to = if end <= progress.compacted_to { scanned_to } else { Offset(0) };
             progress.compacted_to = end;
-            progress.next_seen.get_or_insert((end, Instant::now()));
+            progress.next_seen.get_or_insert((droppable_to, Instant::now()));
+            if !filter.get_mut().has_kept_tombstones() {
+                progress.erased_to = end;
+            }
             progress.records = cx.catalog().of_id(id).map_or(0, |it| records_before(it, end));
         }
         cx.ranges.publish(vec![id]).await;

@@ -39,3 +39,4 @@ mod spares;
 mod states;
 mod sweep;
 pub(crate) mod task;
+mod tombstones;

@@ -48,13 +48,30 @@ pub struct TieredPartition {
     pub start: Offset,
     /// The offset after the last tombstone that was dropped from the store. A cluster records none.
     pub tombstones_end: Offset,
+    /// No tombstone before this offset has a value left in the store. A cluster records none.
+    pub clean_end: Offset,
     /// The cursors of its subscriptions, by name. None lies beyond the partition's end in the store.
     pub cursors: BTreeMap<String, Progress>,
 }
 
 impl TieredPartition {
     pub(super) fn needs_format_3(&self) -> bool {
-        self.tombstones_end > Offset(0) || !self.cursors.is_empty() || self.config.compress
+        self.tombstones_end > Offset(0) || !self.stored_cursors().is_empty() || self.config.compress
+    }
+
+    /// Its `clean_end`. Earlier releases recorded only the dropped tombstones, whose values are gone too.
+    pub(crate) fn known_clean_end(&self) -> Offset {
+        self.clean_end.max(self.tombstones_end)
+    }
+
+    /// Its `clean_end` as a cursor, if it has one, and then those of its subscriptions.
+    fn stored_cursors(&self) -> Vec<(&str, Progress)> {
+        let mut stored = Vec::new();
+        if self.clean_end > Offset(0) {
+            stored.push((CLEAN_END_CURSOR, Progress::new(self.clean_end.0, None)));
+        }
+        stored.extend(self.cursors.iter().map(|(name, progress)| (name.as_str(), *progress)));
+        stored
     }
 }
 
@@ -172,11 +189,14 @@ fn read_retention(fields: &mut Fields<'_>) -> Result<Retention, Malformed> {
 const HAS_TOMBSTONES_END: u32 = 1 << 31;
 /// The same for its `cursors`, which come last.
 const HAS_CURSORS: u32 = 1 << 30;
+/// The cursor that stores the `clean_end`. No subscription has this name, so release 0.3.0 never reads it.
+pub(crate) const CLEAN_END_CURSOR: &str = "";
 
 pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
     assert!(partition.number < HAS_CURSORS, "a partition's number leaves its top bits free");
     let mut flags = if partition.tombstones_end > Offset(0) { HAS_TOMBSTONES_END } else { 0 };
-    flags |= if partition.cursors.is_empty() { 0 } else { HAS_CURSORS };
+    let cursors = partition.stored_cursors();
+    flags |= if cursors.is_empty() { 0 } else { HAS_CURSORS };
     out.extend_from_slice(&(partition.number | flags).to_le_bytes());
     out.extend_from_slice(&partition.id.0.to_le_bytes());
     out.extend_from_slice(&partition.start.0.to_le_bytes());
@@ -187,10 +207,10 @@ pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
         out.extend_from_slice(&partition.tombstones_end.0.to_le_bytes());
     }
     if flags & HAS_CURSORS != 0 {
-        push_uvarint(out, partition.cursors.len() as u64);
-        for (name, Progress { offset, since }) in &partition.cursors {
+        push_uvarint(out, cursors.len() as u64);
+        for (name, Progress { offset, since }) in cursors {
             push_prefixed(out, name.as_bytes());
-            push_uvarint(out, *offset);
+            push_uvarint(out, offset);
             push_uvarint(out, since.unwrap_or(0));
         }
     }
@@ -208,8 +228,9 @@ pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition,
         let (name, offset) = (read_name(fields)?, fields.uvarint("cursor offset")?);
         cursors.insert(name, Progress::new(offset, Some(fields.uvarint("cursor since")?)));
     }
+    let clean_end = Offset(cursors.remove(CLEAN_END_CURSOR).map_or(0, |it| it.offset));
     let number = number & !(HAS_TOMBSTONES_END | HAS_CURSORS);
-    Ok(TieredPartition { number, id, name, config, retention, start, tombstones_end, cursors })
+    Ok(TieredPartition { number, id, name, config, retention, start, tombstones_end, clean_end, cursors })
 }
 
 /// Bytes of a run.
@@ -356,6 +377,7 @@ pub(crate) mod tests {
             retention: Retention { bytes_max: None, age_max_ms: Some(5) },
             start: Offset(0),
             tombstones_end: Offset(0),
+            clean_end: Offset(0),
             cursors: BTreeMap::new(),
         }
     }
@@ -383,6 +405,21 @@ pub(crate) mod tests {
     #[test]
     fn the_golden_version_is_read() {
         assert_eq!(Edit::decode(GOLDEN), Ok((sample(), crc32c::crc32c(&GOLDEN[12..]))));
+    }
+
+    #[test]
+    fn the_clean_end_is_stored_as_a_cursor_without_a_name() {
+        let encoded = |partition: &TieredPartition| {
+            let mut bytes = Vec::new();
+            push_partition(&mut bytes, partition);
+            bytes
+        };
+        let mut plain = partition(1);
+        plain.cursors.insert("audit".into(), Progress::new(3, Some(9)));
+        let clean = TieredPartition { clean_end: Offset(77), ..plain.clone() };
+        plain.cursors.insert(String::new(), Progress::new(77, None));
+        assert_eq!(encoded(&clean), encoded(&plain));
+        assert_eq!(read_partition(&mut Fields::new(&encoded(&clean))), Ok(clean));
     }
 
     #[test]

@@ -63,6 +63,7 @@ fn merge(now: &TieredPartition, seen: &TieredPartition, wanted: &TieredPartition
         retention: if wanted.retention == seen.retention { now.retention } else { wanted.retention },
         start: now.start.max(wanted.start),
         tombstones_end: now.tombstones_end.max(wanted.tombstones_end),
+        clean_end: if wanted.clean_end == seen.clean_end { now.clean_end } else { wanted.clean_end },
         cursors: if wanted.cursors == seen.cursors { &now.cursors } else { &wanted.cursors }.clone(),
         ..now.clone()
     }

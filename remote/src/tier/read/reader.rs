@@ -52,6 +52,8 @@ struct Inner {
     cache: ObjectCache,
     demand: Mutex<Demand>,
     warnings: LogThrottle,
+    /// Whether a program's log writes to the store through this tier.
+    is_embedded: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
@@ -126,6 +128,11 @@ impl RemoteLog for Reader {
         runs.map(|placed| catalog.newest_ms(placed)).fold(i64::MIN, i64::max)
     }
 
+    fn clean_end(&self, partition: PartitionId) -> Offset {
+        // A broker's consumers are not told of dropped tombstones, so its disk need not wait for the store.
+        if (self.0.is_embedded)() { self.stored_clean_end(partition) } else { Offset(u64::MAX) }
+    }
+
     fn follows_trims(&self) -> bool {
         !self.0.runs.catalog.is_shared()
     }
@@ -138,6 +145,7 @@ impl Reader {
         runs: Arc<index::Index>,
         cache_bytes: u64,
         limit: ReadLimit,
+        is_embedded: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Reader {
         let (cache, demand) = (ObjectCache::new(store, cache_bytes, limit), Mutex::new(Demand::new()));
         Reader(Arc::new(Inner {
@@ -146,6 +154,7 @@ impl Reader {
             cache,
             demand,
             warnings: LogThrottle::default(),
+            is_embedded: Box::new(is_embedded),
         }))
     }
 
@@ -169,11 +178,16 @@ impl Reader {
         self.0.runs.catalog.read().of_id(id).map(|kept| kept.meta.start)
     }
 
+    fn stored_clean_end(&self, id: PartitionId) -> Offset {
+        self.0.runs.catalog.read().of_id(id).map_or(Offset(0), |kept| kept.meta.known_clean_end())
+    }
+
     /// Answers a fetch, or returns it with the store's error.
-    pub(crate) async fn answer(&self, fetch: RemoteFetch) -> Option<(RemoteFetch, StoreError)> {
+    pub(crate) async fn answer(&self, mut fetch: RemoteFetch) -> Option<(RemoteFetch, StoreError)> {
         if !fetch.is_wanted() {
             return None;
         }
+        fetch.note_clean_end(self.stored_clean_end(fetch.partition()));
         let (mut fetch, found) = match self.locate(fetch).await? {
             (fetch, Ok(found)) => (fetch, found),
             (fetch, Err(error)) => return Some((fetch, error)),

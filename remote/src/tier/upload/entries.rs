@@ -84,9 +84,19 @@ impl Entries<'_> {
                 let (name, start) = (each.name.to_string(), each.from);
                 known.insert(id, RemoteEnd { number, end: start, is_empty: true });
                 let tombstones_end = kept.map_or(Offset(0), |kept| kept.meta.tombstones_end);
+                let clean_end = kept.map_or(Offset(0), |kept| kept.meta.clean_end);
                 let cursors = kept.map(|kept| kept.meta.cursors.clone()).unwrap_or_default();
-                let meta =
-                    TieredPartition { number, id, name, config, retention, start, tombstones_end, cursors };
+                let meta = TieredPartition {
+                    number,
+                    id,
+                    name,
+                    config,
+                    retention,
+                    start,
+                    tombstones_end,
+                    clean_end,
+                    cursors,
+                };
                 ops.push(Change::Partition(meta).into());
             }
         }

@@ -65,6 +65,7 @@ pub(crate) fn changed_entry(
             retention: config.store_retention,
             start,
             tombstones_end: Offset(0),
+            clean_end: Offset(0),
             cursors: BTreeMap::new(),
         });
     };

@@ -1,8 +1,49 @@
-//! Compaction of replicas with gaps, which may span more offsets than one pass remembers.
+//! Compaction beside a replay, and of replicas with gaps, which may span more offsets than one pass
+//! remembers.
 
 use thalweg::internal::replacing;
-use thalweg::{FetchOptions, LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record};
+use thalweg::{FetchError, FetchOptions, LeaderEpoch, Offset, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
+
+/// Appends more than the partition has, so that all of it is compacted once more.
+async fn compact_again(host: &mut Sim, p: &Partition) {
+    let merged = host.stats().await.segments_merged;
+    let len = 2 * host.describe(p).await.bytes as usize;
+    host.append(p, Record::new(vec![b'v'; len]).with_key("other")).await;
+    host.until("compacted", |stats| stats.segments_merged > merged).await;
+    host.settled().await;
+}
+
+#[test]
+fn a_replay_misses_an_expired_tombstone_only_if_it_began_before_the_value_went() {
+    for was_gone in [false, true] {
+        let mut config = small();
+        config.segment.seal_age_max_ms = 50;
+        let mut host = Sim::new(config, 1);
+        block_on(async {
+            host.open().await;
+            let settings = PartitionConfig::default().with_compact(true).with_tombstone_age_ms(60_000);
+            let p = host.create_with("p", settings).await.unwrap();
+            let set = |key| Record::new("v").with_key(key);
+            host.append(&p, vec![set("alice"), set("bob"), Record::tombstone("alice"), set("last")]).await;
+            if was_gone {
+                compact_again(&mut host, &p).await;
+                host.reopen().await;
+            }
+            let p = host.partition("p");
+            // The end keeps it from fetching ahead.
+            let mut reader = p.read(ReadFrom::Earliest).until(ReadFrom::Offset(Offset(2)));
+            host.next(&mut reader).await.unwrap().unwrap();
+            compact_again(&mut host, &p).await;
+            host.pause(61_000).await;
+            compact_again(&mut host, &p).await;
+            assert_eq!(host.describe(&p).await.tombstones_end, Offset(3));
+            let next = host.next(&mut reader.until(ReadFrom::Latest).to_end()).await.unwrap();
+            let has_missed = matches!(next, Err(FetchError::MissedTombstones { .. }));
+            assert_eq!((next.is_ok(), has_missed), (was_gone, !was_gone));
+        });
+    }
+}
 
 #[test]
 fn a_deleted_key_stays_deleted_however_many_keys_are_between() {

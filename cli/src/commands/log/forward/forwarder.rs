@@ -275,7 +275,7 @@ impl Forwarder {
             }
             let stretch = self.shared.source.read(commit.0.next, pace.bytes).await?;
             if stretch.next > commit.0.next {
-                commit.0.since = self.shared.source.check_read(&commit.0).await?;
+                commit.0.since = self.shared.source.check_read(&commit.0, &stretch).await?;
                 let start = Instant::now();
                 let bytes = self.transfer(&stretch, &mut commit, &pace).await?;
                 let (has_backlog, now) = (commit.0.next < stretch.end, Instant::now());

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use thalweg::internal::manifest::HistoryPoint;
-use thalweg::internal::{Checkpoint, Discontinuity, PartitionExt, Tombstones, ViewExt, Witness};
+use thalweg::internal::{
+    Checkpoint, Discontinuity, PartitionExt, Tombstones, ViewExt, Witness, clean_end_of,
+};
 use thalweg::{
     AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionId, PartitionInfo,
 };
@@ -51,6 +53,8 @@ pub(super) struct Stretch {
     pub next: u64,
     /// The end of the partition when they were read.
     pub end: u64,
+    /// No tombstone before this offset deletes one of their values.
+    pub clean_end: Offset,
 }
 
 pub(super) struct Source {
@@ -101,7 +105,7 @@ impl Source {
         let mut info = self.describe()?;
         let next = place.resolve(&self.partition, &mut info)?.0;
         *lock(&self.tombstones) = Tombstones::default();
-        let since = self.check_tombstones(&info, next)?;
+        let since = self.check_tombstones(&info, next, info.clean_end)?;
         Ok(Position {
             log: self.identity(),
             partition: self.partition.id().0.into(),
@@ -138,25 +142,35 @@ impl Source {
         Ok(())
     }
 
-    /// Fails if compaction has dropped a tombstone after `position`. Call it after reading from there.
+    /// Fails if compaction has dropped a tombstone after `position`, from which `stretch` was read.
     /// Returns the position's new `since`.
-    pub(super) async fn check_read(&self, position: &Position) -> anyhow::Result<Option<u64>> {
-        self.check_tombstones(&self.known().await?, position.next)
+    pub(super) async fn check_read(
+        &self,
+        position: &Position,
+        stretch: &Stretch,
+    ) -> anyhow::Result<Option<u64>> {
+        self.check_tombstones(&self.known().await?, position.next, stretch.clean_end)
     }
 
-    fn check_tombstones(&self, info: &PartitionInfo, next: u64) -> anyhow::Result<Option<u64>> {
+    fn check_tombstones(
+        &self,
+        info: &PartitionInfo,
+        next: u64,
+        clean_end: Offset,
+    ) -> anyhow::Result<Option<u64>> {
         let (mut tombstones, end) = (lock(&self.tombstones), info.tombstones_end);
         // A route that starts at the partition's start has no key that a tombstone could delete.
         let is_at_start = *tombstones == Tombstones::default() && next <= info.log_start.0;
         let offset = Offset(if is_at_start { 0 } else { next });
-        ensure!(tombstones.check(offset, end, info.flushed), Mismatch::MissedTombstones { next, end });
+        ensure!(tombstones.check(offset, end, clean_end), Mismatch::MissedTombstones { next, end });
         Ok(Some(tombstones.since().0).filter(|since| *since > next))
     }
 
     /// The batches from `from` on, of which there may be none after a short wait. The last one may exceed
     /// `bytes_max`.
     pub(super) async fn read(&self, from: u64, bytes_max: u32) -> anyhow::Result<Stretch> {
-        let (mut stretch, mut bytes) = (Stretch { batches: Vec::new(), next: from, end: from }, 0);
+        let mut stretch = Stretch { batches: Vec::new(), next: from, end: from, clean_end: Offset(u64::MAX) };
+        let mut bytes = 0;
         loop {
             let wait = stretch.next == from;
             let options = FetchOptions { bytes_max: bytes_max - bytes, wait, ..FetchOptions::default() };
@@ -182,6 +196,7 @@ impl Source {
             let is_last = fetched.next >= fetched.end || fetched.next.0 <= stretch.next;
             stretch.next = stretch.next.max(fetched.next.0);
             stretch.end = fetched.end.0;
+            stretch.clean_end = stretch.clean_end.min(clean_end_of(&fetching));
             stretch.batches.extend(fetched.batches);
             if is_last || bytes >= bytes_max {
                 return Ok(stretch);

@@ -61,9 +61,9 @@ impl Cursor {
     }
 
     /// Whether no tombstone that the reader needs has been dropped.
-    fn check_tombstones(&mut self) -> bool {
+    fn check_tombstones(&mut self, clean_end: Offset) -> bool {
         let offset = if self.awaits_earliest { Offset(0) } else { self.next };
-        self.tombstones.check(offset, self.summary.tombstones_end, self.summary.end)
+        self.tombstones.check(offset, self.summary.tombstones_end, clean_end)
     }
 
     /// Moves to `from`, and returns the entry that stores this place.
@@ -89,7 +89,7 @@ impl Cursor {
         self.unverified = None;
         self.opening = 0;
         self.tombstones = Tombstones::default();
-        assert!(self.check_tombstones(), "a new position has missed nothing");
+        assert!(self.check_tombstones(self.summary.clean_end), "a new position has missed nothing");
         Ok(self.entry(partition.id, offset, None))
     }
 
@@ -129,6 +129,7 @@ impl Cursor {
         source: &Partition,
         view: Option<&LogView>,
         fetched: Result<Fetched, FetchError>,
+        clean_end: Offset,
         mut deliver: impl FnMut(BatchView, Checkpoint),
     ) -> Result<(), PrefixError> {
         let (partition, offset) = (self.summary.name.clone(), self.next);
@@ -145,7 +146,7 @@ impl Cursor {
             }
             fetched => fetched.map_err(failed)?,
         };
-        if !self.check_tombstones() {
+        if !self.check_tombstones(clean_end) {
             return Err(PrefixError::MissedTombstones { partition, offset, end: tombstones_end });
         }
         // The summary's point serves for all records of its own opening. Earlier ones need their own, or the

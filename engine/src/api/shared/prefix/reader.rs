@@ -15,7 +15,7 @@ use thalweg_io::{Nanos, monotonic};
 use super::cursor::{Cursor, Summaries, carry_over, is_deletion, partition_of};
 use super::error::PrefixError;
 use super::journal::{Journal, Positions, Updates};
-use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching, clean_end_of};
 use crate::api::log::Log;
 use crate::api::partition::Partition;
 use crate::api::shared::attachment::new_watch_key;
@@ -372,16 +372,16 @@ impl PrefixReader {
         while has_started && self.ready.is_empty() {
             let mut results = Vec::new();
             self.fetches.retain_mut(|(partition, fetching)| {
-                let polled = Pin::new(fetching).poll(context);
-                polled.map(|fetched| results.push((partition.clone(), fetched))).is_pending()
+                let polled = Pin::new(&mut *fetching).poll(context);
+                polled.map(|it| results.push((partition.clone(), it, clean_end_of(fetching)))).is_pending()
             });
             // After the fetches, so that no summary is older than what was fetched.
             let has_results = !results.is_empty();
             self.take_changes(context.waker(), has_results);
-            for (source, fetched) in results {
+            for (source, fetched, clean_end) in results {
                 let Some(cursor) = self.cursors.get_mut(&source.id) else { continue };
                 let view = self.journal.is_some().then_some(&self.view);
-                let accepted = cursor.accept(&source, view, fetched, |batch, entry| {
+                let accepted = cursor.accept(&source, view, fetched, clean_end, |batch, entry| {
                     let partition = source.name.clone();
                     self.ready.push_back(Ok((Event::Batch { partition, batch }, Some(entry))));
                 });
