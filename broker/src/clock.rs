@@ -5,14 +5,16 @@
 use std::io;
 use std::path::Path;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use thalweg::internal::ClockGuard;
+use thalweg::internal::{Belief, ClockGuard};
 use thalweg_io::small_file;
 
-/// Milliseconds since the Unix epoch, in decimal.
-const FILE: &str = "clock";
-/// The same, or `null`.
-const DOUBTED_FILE: &str = "clock-doubted";
+/// The trusted time, in decimal milliseconds since the Unix epoch. An operator deletes it to end a doubt.
+const TIME_FILE: &str = "clock";
+/// The whole [`Belief`], as a program stores it.
+const BELIEF_FILE: &str = "clock-state";
 /// An object store's clock may differ from a right one by this much. S3 refuses requests beyond it.
 const STORE_SKEW_MS: i64 = 15 * 60_000;
 
@@ -22,41 +24,34 @@ pub fn now_ms() -> i64 {
     thalweg_io::wall_ms().max(0)
 }
 
-/// What a broker leaves for the next start. A node that returns to release 0.2.0 reads it too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The stored belief. Earlier releases stored only its time.
+pub(crate) fn read(data_dir: &Path) -> Option<Belief> {
+    let trusted_ms = serde_json::from_slice(&small_file::read(data_dir, TIME_FILE).ok()?).ok()?;
+    let belief = small_file::read(data_dir, BELIEF_FILE).ok().and_then(|bytes| Belief::decode(&bytes));
+    Some(belief.unwrap_or(Belief::new(trusted_ms)))
+}
+
+pub(crate) fn write(data_dir: &Path, belief: Belief) -> io::Result<()> {
+    small_file::replace(data_dir, BELIEF_FILE, &belief.encode())?;
+    small_file::replace(data_dir, TIME_FILE, format!("{}\n", belief.now_ms()).as_bytes())
+}
+
+/// The contents of those two files, in a stateless broker's metadata.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredTime {
-    pub trusted_ms: i64,
-    /// What the host's clock showed when the present doubt began. Without it, a broker that restarts often
-    /// would never come to believe its clock.
-    pub doubted_ms: Option<i64>,
+    trusted_ms: i64,
+    /// In Base64.
+    state: Option<String>,
 }
 
 impl StoredTime {
-    pub(crate) fn trusting(trusted_ms: i64) -> StoredTime {
-        StoredTime { trusted_ms, doubted_ms: None }
+    pub(crate) fn of(belief: Belief) -> StoredTime {
+        StoredTime { trusted_ms: belief.now_ms(), state: Some(BASE64_STANDARD.encode(belief.encode())) }
     }
 
-    pub(crate) fn read(data_dir: &Path) -> Option<StoredTime> {
-        let read = |name| serde_json::from_slice::<i64>(&small_file::read(data_dir, name).ok()?).ok();
-        Some(StoredTime { trusted_ms: read(FILE)?, doubted_ms: read(DOUBTED_FILE) })
-    }
-
-    pub(crate) fn write(self, data_dir: &Path) -> io::Result<()> {
-        let write = |name, ms: Option<i64>| {
-            small_file::replace(data_dir, name, format!("{}\n", serde_json::json!(ms)).as_bytes())
-        };
-        let before = StoredTime::read(data_dir);
-        if before.map_or(small_file::exists(data_dir, DOUBTED_FILE), |it| it.doubted_ms.is_some())
-            || self.doubted_ms.is_some()
-        {
-            write(DOUBTED_FILE, self.doubted_ms)?;
-        }
-        write(FILE, Some(self.trusted_ms))
-    }
-
-    /// Lets a guard continue from it.
-    pub(crate) fn recall(self, guard: &ClockGuard) {
-        guard.recall(self.trusted_ms, self.doubted_ms);
+    pub(crate) fn belief(&self) -> Belief {
+        let bytes = self.state.as_ref().and_then(|state| BASE64_STANDARD.decode(state).ok());
+        bytes.and_then(|bytes| Belief::decode(&bytes)).unwrap_or(Belief::new(self.trusted_ms))
     }
 }
 
@@ -72,8 +67,8 @@ pub(crate) fn contradicts(store_ms: i64, host_ms: i64, reference_ms: i64) -> boo
 /// The guard with which a directory opens. Without the file, it believes the host's clock at once.
 pub(crate) fn load(data_dir: &Path) -> ClockGuard {
     let guard = ClockGuard::shared();
-    if let Some(stored) = StoredTime::read(data_dir) {
-        stored.recall(&guard);
+    if let Some(stored) = read(data_dir) {
+        guard.recall(stored);
     }
     guard
 }
@@ -81,7 +76,7 @@ pub(crate) fn load(data_dir: &Path) -> ClockGuard {
 /// Gives a restored or recovered directory the last time that its data shows. Its first start would
 /// otherwise believe the clock of a new machine at once.
 pub(crate) fn begin_at(data_dir: &Path, last_ms: i64) {
-    if let Err(error) = StoredTime::trusting(last_ms).write(data_dir) {
+    if let Err(error) = write(data_dir, Belief::new(last_ms)) {
         tracing::warn!(%error, "could not store the time; check the clock before the next start");
     }
 }
@@ -104,10 +99,11 @@ mod tests {
 
     #[test]
     fn the_golden_time_is_read_and_written() {
-        let golden = include_str!("../tests/golden/clock.json").trim();
-        assert_eq!(
-            serde_json::to_string(&serde_json::from_str::<StoredTime>(golden).unwrap()).unwrap(),
-            golden
-        );
+        let belief = Belief::new(1_700_000_000_000);
+        let golden = include_str!("../tests/golden/clock-state.json").trim();
+        assert_eq!(serde_json::to_string(&StoredTime::of(belief)).unwrap(), golden);
+        for stored in [golden, include_str!("../tests/golden/clock.json")] {
+            assert_eq!(serde_json::from_str::<StoredTime>(stored).unwrap().belief(), belief);
+        }
     }
 }

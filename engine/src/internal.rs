@@ -22,7 +22,7 @@ pub use crate::api::simulated::{simulate_backup, simulate_restore};
 pub use crate::api::ticket::finished;
 pub use crate::api::tiering::OwnedTier;
 pub use crate::backup::restore_with_progress;
-pub use crate::clock::{ClockDoubt, ClockGuard, SecondOpinion};
+pub use crate::clock::{Belief, ClockDoubt, ClockGuard, SecondOpinion};
 pub use crate::config::request::{creating, replacing, stating, unapplied};
 pub use crate::config::stated::{Statement, StoredSettings};
 pub use crate::config::stored::{clock_of, with_clock, with_format_version, with_full_wal};

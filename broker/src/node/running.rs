@@ -177,6 +177,9 @@ impl Running {
         }
         tasks.shutdown().await;
         background.abort();
+        if !has_failed {
+            super::timekeeping::store_last_jump(&broker).await;
+        }
         broker.transactions.close();
         let is_last_owner = node.is_none() && !has_failed;
         if let Some(node) = node {

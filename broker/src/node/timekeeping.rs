@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg::detail::Clock;
-use thalweg::internal::{AgeExt, ClockGuard, SecondOpinion};
+use thalweg::internal::{AgeExt, Belief, ClockGuard, SecondOpinion};
 use thalweg_remote::internal::modes::Storage;
 use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::StorageMode;
@@ -41,10 +41,10 @@ pub(super) fn recall(
     let of_objects = || {
         let catalog = storage.tier(StorageMode::Diskless)?.catalog_root();
         let times = catalog.objects.values().map(|it| it.meta.created_ms);
-        times.filter(|it| *it < started_ms).max().map(StoredTime::trusting)
+        times.filter(|it| *it < started_ms).max().map(Belief::new)
     };
-    if let Some(stored) = metadata.get::<StoredTime>(KEY).or_else(of_objects) {
-        stored.recall(guard);
+    if let Some(stored) = metadata.get::<StoredTime>(KEY).map(|it| it.belief()).or_else(of_objects) {
+        guard.recall(stored);
     }
 }
 
@@ -80,17 +80,29 @@ async fn ask(store: &dyn ObjectStore, clock: &Clock) -> Option<SecondOpinion> {
     Some(SecondOpinion::Contradicted { store_ms })
 }
 
-async fn store(broker: &Broker, time: StoredTime) {
+async fn store(broker: &Broker, belief: Belief) {
     let stored = if broker.is_stateless() {
-        broker.metadata.write(vec![Change::put(KEY, &time)]).await.map_err(|error| error.to_string())
+        let change = Change::put(KEY, &StoredTime::of(belief));
+        broker.metadata.write(vec![change]).await.map_err(|error| error.to_string())
     } else {
         let data_dir = broker.config.engine.data_dir.clone();
-        let written = thalweg_remote::internal::threads::spawn_blocking(move || time.write(&data_dir)).await;
+        let write = move || clock::write(&data_dir, belief);
+        let written = thalweg_remote::internal::threads::spawn_blocking(write).await;
         written.unwrap_or(Ok(())).map_err(|error| error.to_string())
     };
     // An older time only delays expiry after the next start.
     if let Err(error) = stored {
         tracing::debug!(error, "could not store the time");
+    }
+}
+
+/// Stores a jump of the clock from the last moments of a broker that stops.
+pub(super) async fn store_last_jump(broker: &Broker) {
+    if broker.topology.node().is_err() {
+        broker.monitor.check_clock(&broker.log);
+    }
+    if let Some(belief) = broker.log.shared_clock().map(ClockGuard::belief).filter(Belief::doubts_jump) {
+        let _ = timeout(ASK_TIMEOUT, store(broker, belief)).await;
     }
 }
 
@@ -106,32 +118,29 @@ pub(super) async fn keep_time(broker: &Broker) {
     let unasked = if witness.is_some() { SecondOpinion::Awaited } else { SecondOpinion::Unopposed };
     let offset_ms = || now_ms() - clock.reference_ms();
     let (mut ask_at, mut store_at) = (Instant::now(), Instant::now());
-    let mut opinion = unasked;
     let mut judged_ms = 0;
-    let mut stored_doubt_ms = None;
+    let mut stored = guard.belief();
     loop {
         let is_in_doubt = offset_ms().unsigned_abs() > Clock::TOLERANCE_MS;
         // An opinion holds only for the jump that it was given for.
         if !is_in_doubt || offset_ms().abs_diff(judged_ms) > Clock::TOLERANCE_MS {
-            opinion = unasked;
             ask_at = Instant::now();
             judged_ms = offset_ms();
-            broker.monitor.set_store_opinion(opinion);
+            broker.monitor.set_store_opinion(unasked);
+        }
+        // Before the store is asked, which may take long.
+        let belief = guard.belief();
+        if belief.has_changed_since(&stored) || Instant::now() >= store_at {
+            store(broker, belief).await;
+            stored = belief;
+            store_at = Instant::now() + period;
         }
         if let Some(witness) = witness.as_ref().filter(|_| is_in_doubt && Instant::now() >= ask_at) {
             let told = ask(&**witness, clock).await;
             if let Some(told) = told {
-                opinion = told;
-                broker.monitor.set_store_opinion(opinion);
+                broker.monitor.set_store_opinion(told);
             }
             ask_at = Instant::now() + if told.is_some() { ASK_EVERY } else { ASK_TIMEOUT };
-        }
-        // A start believes a stored doubt without asking the store.
-        let doubted_ms = guard.doubted_ms().filter(|_| is_in_doubt && opinion == SecondOpinion::Unopposed);
-        if doubted_ms != stored_doubt_ms || Instant::now() >= store_at {
-            store(broker, StoredTime { trusted_ms: clock.reference_ms(), doubted_ms }).await;
-            stored_doubt_ms = doubted_ms;
-            store_at = Instant::now() + period;
         }
         sleep(CHECK_EVERY).await;
     }

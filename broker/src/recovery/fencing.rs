@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use thalweg::Log;
-use thalweg::internal::{AgeExt, RestoreExt, block_on};
+use thalweg::internal::{AgeExt, Belief, RestoreExt, block_on};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::is_node;
 use thalweg_remote::modes::StorageMode;
 
 use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord};
-use crate::clock::{self, StoredTime, now_ms};
+use crate::clock::{self, now_ms};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
 use crate::partition::LeaderEpochs;
 use crate::producers::ProducerEpoch;
@@ -30,9 +30,11 @@ pub(crate) fn fence_after_restore(log: &Log, data_dir: &Path) -> Result<(), Jour
     if is_node(data_dir) || !log.has_unhandled_restore(NAME).unwrap_or(true) {
         return Ok(());
     }
-    if let Some(started_ms) = log.restored_from_ms().filter(|_| StoredTime::read(data_dir).is_none()) {
+    if let Some(started_ms) = log.restored_from_ms().filter(|_| clock::read(data_dir).is_none()) {
         clock::begin_at(data_dir, started_ms);
-        log.shared_clock().into_iter().for_each(|guard| guard.recall(started_ms, None));
+        if let Some(guard) = log.shared_clock() {
+            guard.recall(Belief::new(started_ms));
+        }
     }
     let (journal, mut found) = Journal::open(log)?;
     // The time keeps two restores of one backup apart.

@@ -28,12 +28,11 @@ pub trait AgeExt {
     #[must_use]
     fn shared_clock(&self) -> Option<&ClockGuard>;
 
-    /// What the clock must remember, for the owner of a log in memory to store.
+    /// The guard of the log's clock, whose [belief](ClockGuard::belief) the owner of a log in memory stores.
     #[must_use]
-    fn clock_state(&self) -> Option<Vec<u8>>;
+    fn guard_of_clock(&self) -> Option<&ClockGuard>;
 
-    /// Continues from an earlier process's [`clock_state`](Self::clock_state). Without a valid one, the
-    /// host's clock is in doubt.
+    /// Continues from an earlier process's encoded belief. Without a valid one, the host's clock is in doubt.
     fn resume_clock(&self, state: &[u8]);
 
     /// Starts a compaction of batches that are kept outside this log, and have its format. Those
@@ -68,8 +67,8 @@ impl AgeExt for Log {
         self.clock_guard().filter(|guard| guard.is_shared())
     }
 
-    fn clock_state(&self) -> Option<Vec<u8>> {
-        Some(self.clock_guard()?.belief().encode())
+    fn guard_of_clock(&self) -> Option<&ClockGuard> {
+        self.clock_guard()
     }
 
     fn resume_clock(&self, state: &[u8]) {

@@ -123,14 +123,13 @@ impl ClockGuard {
         ClockGuard { is_shared: true, ..guard }
     }
 
-    /// Continues from the time that an earlier process has trusted, and from its
-    /// [`doubted_ms`](Self::doubted_ms).
-    pub fn recall(&self, trusted_ms: i64, doubted_ms: Option<i64>) {
+    /// Continues from the [`belief`](Self::belief) that an earlier process has stored.
+    pub fn recall(&self, stored: Belief) {
         assert!(self.is_shared, "a shard's guard resumes from its own file");
         let readings = &mut *lock(&self.readings);
         readings.monotonic_ms = self.clock.elapsed_ms();
         readings.host_ms = wall_ms();
-        readings.belief = Belief::doubting(trusted_ms, doubted_ms);
+        readings.belief = stored;
         readings.belief.restart(readings.host_ms);
         self.publish(readings);
     }
@@ -146,15 +145,16 @@ impl ClockGuard {
         self.publish(readings);
         let doubt = readings.belief.doubt()?;
         let ahead_ms = readings.host_ms.saturating_sub(readings.belief.now_ms());
-        let may_be_downtime = ahead_ms > 0 && !doubt.has_jumped(readings.host_ms);
+        let may_be_downtime = ahead_ms > 0 && !readings.belief.doubts_jump();
         Some(ClockDoubt { ahead_ms, may_be_downtime, has_lasted: doubt.has_lasted() })
     }
 
-    /// What the host's clock showed when the present doubt began, unless others have overruled that clock.
+    /// What to store for the next start. A start believes a stored doubt without asking anyone, so the doubt
+    /// is left out unless it is unopposed.
     #[must_use]
-    pub fn doubted_ms(&self) -> Option<i64> {
-        let readings = lock(&self.readings);
-        Some(readings.belief.doubt().filter(|_| readings.opinion.lets_doubt_last())?.began_ms())
+    pub fn belief(&self) -> Belief {
+        let Readings { belief, opinion, .. } = *lock(&self.readings);
+        if opinion == SecondOpinion::Unopposed { belief } else { belief.without_doubt() }
     }
 
     /// The clock that it sets.
@@ -183,10 +183,6 @@ impl ClockGuard {
     /// Whether its owner checks and stores it, rather than a shard.
     pub(crate) fn is_shared(&self) -> bool {
         self.is_shared
-    }
-
-    pub(crate) fn belief(&self) -> Belief {
-        lock(&self.readings).belief
     }
 
     pub(crate) fn jump(&self) -> Jump {
@@ -282,7 +278,7 @@ mod tests {
     #[test]
     fn a_shared_guard_expires_nothing_before_its_first_check() {
         let guard = ClockGuard::shared();
-        guard.recall(1000 * MINUTE, None);
+        guard.recall(Belief::new(1000 * MINUTE));
         assert_eq!(guard.clock().expiry_ms(), 0);
         assert!(guard.check(Unopposed).is_some_and(|it| it.may_be_downtime && !it.has_lasted));
         assert!((1000 * MINUTE..2000 * MINUTE).contains(&guard.clock().expiry_ms()));

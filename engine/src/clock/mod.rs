@@ -10,5 +10,5 @@
 mod belief;
 mod guard;
 
-pub(crate) use belief::Belief;
+pub use belief::Belief;
 pub use guard::{ClockDoubt, ClockGuard, SecondOpinion};

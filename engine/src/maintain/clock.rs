@@ -10,7 +10,7 @@ use crate::state::{Core, State};
 
 pub(crate) const CLOCK_NAME: &str = "CLOCK";
 
-/// Keeps the file up to date. A log in which no record expires by age needs none.
+/// Keeps the file up to date. A log in which no record expires by age needs none until its clock jumps.
 #[derive(Default)]
 pub(crate) struct ClockFile {
     /// The last belief that was read or written, even if that write failed.
@@ -49,6 +49,7 @@ impl ClockFile {
         let Some(belief) = own_guard(core).map(ClockGuard::belief) else { return };
         let is_wanted = match &self.stored {
             Some(stored) => is_due(&belief, stored),
+            None if belief.has_seen_jump() => true,
             None => core.state().partitions.may_expire_by_age() || keeps_time_for_others(core),
         };
         if is_wanted && core.state().halt_error().is_none() {

@@ -223,7 +223,24 @@ impl ObjectLog {
         };
         let (inner, storage) = (ProcessLocal::new(Arc::new(inner)), ProcessLocal::new(storage));
         let log = ObjectLog { inner, runtime, storage, disk };
-        log.open_all().wait().map(|()| log)
+        log.open_all().wait()?;
+        log.watch_clock();
+        Ok(log)
+    }
+
+    /// Starts the task that stores the jumps of the clock. It does not keep the log open.
+    fn watch_clock(&self) {
+        let Some(guard) = object_clock::guard(&self.storage) else { return };
+        let inner = Arc::downgrade(&self.inner);
+        self.runtime.handle.spawn(async move {
+            loop {
+                tokio::time::sleep(object_clock::CHECK_EVERY).await;
+                let Some(inner) = inner.upgrade().filter(|it| !*unpoisoned(it.is_closing.read())) else {
+                    return;
+                };
+                object_clock::store_jump(&guard, &inner.table, inner.timeout).await;
+            }
+        });
     }
 
     /// WAL objects are merged only from open partitions.

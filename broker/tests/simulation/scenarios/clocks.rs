@@ -116,6 +116,9 @@ fn a_broker_that_cannot_compare_clocks_believes_a_jump_only_once_it_has_lasted()
             sweep(&sim).await;
             written.check(&sim).await;
             sim.skip_hours(1).await;
+            sweep(&sim).await;
+            assert_eq!(sim.read("t", 0, Committed).await, ["kept"], "the restart has not forgotten the jump");
+            sim.skip_hours(7 * 24).await;
             for node in sim.nodes() {
                 until("the replica is empty", async || local_start(&sim, node).await == 1).await;
             }
@@ -138,6 +141,41 @@ fn a_jump_that_a_broker_has_seen_does_not_age_the_records_from_before_it() {
         }
         sim.skip_hours(25).await;
         until("the record has expired", async || sim.start_offset("t", 0).await == 1).await;
+    });
+}
+
+#[test]
+fn a_broker_that_is_killed_remembers_a_jump() {
+    // The first kill comes before or after the jump is trusted.
+    for running_seconds in [0, 1500] {
+        simulate(Setup::single(), async move |sim| {
+            create(&sim).await;
+            sim.produce("t", 0, &["kept"]).await;
+            sim.shift_clock(1, MONTH_MS);
+            pass(2000).await;
+            sim.skip_seconds(running_seconds).await;
+            for _ in 0..2 {
+                pass(2000).await;
+                sim.kill(1);
+                sim.skip_seconds(1500).await;
+                sim.start(1).await;
+                sweep(&sim).await;
+                assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_broker_that_stops_right_after_a_jump_remembers_it() {
+    simulate(Setup::single(), async |sim| {
+        create(&sim).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.shift_clock(1, MONTH_MS);
+        sim.restart(1).await;
+        sim.skip_hours(1).await;
+        sweep(&sim).await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
     });
 }
 

@@ -84,6 +84,29 @@ fn a_jump_of_the_clock_neither_hastens_nor_stops_retention() {
 }
 
 #[test]
+fn no_restart_forgets_a_jump_of_the_clock() {
+    for is_clean in [true, false] {
+        // After a long downtime, the jump falls into a doubt.
+        for downtime_ms in [0, DAY_MS] {
+            block_on(async {
+                let mut host = with_a_record(7 * DAY_MS).await;
+                restart(&mut host, true, downtime_ms).await;
+                host.disk.shift_wall_ms(30 * DAY_MS);
+                assert_eq!(start_after(&mut host, 2000).await, 0);
+                for pause_ms in [DOUBT_MS as i64, DOUBT_MS as i64, 60_000, DAY_MS, DAY_MS] {
+                    restart(&mut host, is_clean, pause_ms).await;
+                    assert_eq!(start_after(&mut host, 2 * OPENING_MS).await, 0, "after {pause_ms} ms");
+                }
+                for _ in 0..2 {
+                    restart(&mut host, is_clean, 7 * DAY_MS).await;
+                }
+                assert_eq!(start_after(&mut host, 2 * OPENING_MS).await, 1);
+            });
+        }
+    }
+}
+
+#[test]
 fn starts_with_a_clock_that_is_far_ahead_expire_nothing() {
     for is_clean in [true, false] {
         block_on(async {
