@@ -373,6 +373,8 @@ impl Acceptance {
                 self.steps.changes.push(Change::Partition(TieredPartition {
                     number,
                     start,
+                    // The disk's records may have values that the store had removed.
+                    clean_end: Offset(0),
                     cursors,
                     ..meta
                 }));
