@@ -26,7 +26,7 @@ pub use crate::clock::{Belief, ClockDoubt, ClockGuard, SecondOpinion};
 pub use crate::config::request::{creating, replacing, stating, unapplied};
 pub use crate::config::stated::{Statement, StoredSettings};
 pub use crate::config::stored::{clock_of, with_clock, with_format_version, with_full_wal};
-pub use crate::files::store_record::{STORE_NAME, StoreRecord, StoreRole, store_url};
+pub use crate::files::store_record::{RECOVERY_NAME, STORE_NAME, StoreRecord, StoreRole, store_url};
 pub use crate::ids::{WalPosition, WalSequence};
 pub use crate::mailbox::burst::{burst, burst_blocking};
 pub use crate::mailbox::closing::{CLOSE_WORK_TIME, EXIT_TIMEOUT};

@@ -84,7 +84,7 @@ pub mod tls {
 }
 
 pub mod tiered {
-    pub use crate::tiered::{Attachment, MANIFEST_COPY, RECOVERY_NAME, absolute_url, has_given_up};
+    pub use crate::tiered::{Attachment, MANIFEST_COPY, absolute_url, has_given_up};
 }
 
 pub mod tier {

@@ -16,7 +16,6 @@ use thalweg_io::small_file;
 
 pub use self::attachment::Attachment;
 use self::attachment::is_old_backup;
-pub use self::files::RECOVERY_NAME;
 use self::give_up::go_local;
 pub use self::give_up::{give_up, has_given_up};
 use self::state::{Recorded, State};

@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use thalweg::internal::superblock::SUPERBLOCK_NAME;
-use thalweg::internal::{StoreRecord, StoreRole, ViewExt};
+use thalweg::internal::{RECOVERY_NAME, StoreRecord, StoreRole, ViewExt};
 use thalweg::{Config, Engine};
 use thalweg_broker::history::{self, Recovery, RecoveryError};
 use thalweg_cluster::node::{METADATA_NAME, is_node};
 use thalweg_remote::internal::tier::catalog::Catalog;
-use thalweg_remote::internal::tiered::{RECOVERY_NAME, absolute_url};
+use thalweg_remote::internal::tiered::absolute_url;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{RecoverError, Recovered, TierError};
 

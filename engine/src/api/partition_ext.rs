@@ -53,6 +53,13 @@ pub trait PartitionExt {
     /// cannot.
     fn make_undecided(&self, retention: Retention) -> Ticket<Result<PartitionId, ControlError>>;
 
+    /// Makes a tiered partition local, with its `store_retention` as its `retention`. This states nothing.
+    fn give_up_tiering(&self) -> Ticket<Result<PartitionId, ControlError>>;
+
+    /// Undoes that for a new store, with the `former` retention, unless the program has opted out since.
+    /// Without one, a local partition whose program states `tiered` becomes undecided until its next opening.
+    fn resume_tiering(&self, former: Option<Retention>) -> Ticket<Result<PartitionId, ControlError>>;
+
     /// Replaces all settings with those that the store has, for a takeover. As after a recovery, the next
     /// statement of each is not applied if it keeps less.
     fn recover_settings(&self, settings: PartitionSettings) -> Ticket<Result<PartitionId, ControlError>>;
@@ -106,6 +113,14 @@ impl PartitionExt for Partition {
 
     fn record_dropped_tombstones(&self, end: Offset) -> Ticket<Option<Result<(), String>>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::TombstonesDropped(self.id, end, slot))
+    }
+
+    fn give_up_tiering(&self) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.configure(self.id, SettingsChange::GiveUp)
+    }
+
+    fn resume_tiering(&self, former: Option<Retention>) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.configure(self.id, SettingsChange::Resume(former))
     }
 
     fn recover_settings(&self, settings: PartitionSettings) -> Ticket<Result<PartitionId, ControlError>> {

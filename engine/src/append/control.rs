@@ -38,8 +38,8 @@ fn admit_settings(
     let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
     let present = state.partitions.config_in_flight(id).unwrap_or(&known.config);
     let config = present.after(change);
-    if let SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) = change {
-        // The store has these settings, or lacks the partition, so the checks below have nothing to protect.
+    if !change.is_programs() {
+        // The store has these settings, or none of the records that the checks below protect.
         return fit_to_format(config, pipeline.mailbox.format_version());
     }
     let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;

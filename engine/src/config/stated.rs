@@ -96,14 +96,25 @@ pub(crate) enum SettingsChange {
     Recover(PartitionSettings),
     /// From a takeover whose store lacks the partition. It becomes undecided, with this `retention`.
     MakeUndecided(Retention),
+    /// The log has given its store up. The partition becomes local, with its `store_retention` as
+    /// `retention`.
+    GiveUp,
+    /// A log that may have given a store up gets another. It has the former `retention` if the partition is
+    /// known to have been tiered.
+    Resume(Option<Retention>),
 }
 
 impl SettingsChange {
     pub(crate) fn states_tiered(&self) -> bool {
         match self {
             SettingsChange::Configure(config) | SettingsChange::Open(config) => config.states_tiered(),
-            SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) => false,
+            _ => false,
         }
+    }
+
+    /// Whether it comes from a program, and not from a change of the store or of its owner.
+    pub(crate) fn is_programs(&self) -> bool {
+        matches!(self, SettingsChange::Configure(_) | SettingsChange::Open(_))
     }
 }
 
@@ -190,6 +201,8 @@ impl StoredSettings {
             SettingsChange::Open(config) => self.open(config),
             SettingsChange::Recover(values) => self = StoredSettings::recovered(*values),
             SettingsChange::MakeUndecided(retention) => self.make_undecided(*retention),
+            SettingsChange::GiveUp => self.give_up(),
+            SettingsChange::Resume(retention) => self.resume(*retention),
         }
         self
     }
@@ -225,6 +238,27 @@ impl StoredSettings {
             }
             self.statement.set(at, number);
             self.statement.protected &= !(1 << at);
+        }
+    }
+
+    fn give_up(&mut self) {
+        self.values.tiered = false;
+        self.values.retention = self.store_retention;
+        if self.statement.get(TIERED) == Some(CONFIGURED) {
+            // So that `resume` can tell whether `configure` has opted out since.
+            self.statement.forget(TIERED);
+        }
+    }
+
+    fn resume(&mut self, former: Option<Retention>) {
+        match (self.statement.get(TIERED), former) {
+            (None | Some(1), Some(retention)) => {
+                self.values.tiered = true;
+                self.values.retention = retention;
+            }
+            // A backup does not say which partitions were given up, so the program states `tiered` again.
+            (Some(1), None) => self.make_undecided(self.retention),
+            _ => {}
         }
     }
 

@@ -10,6 +10,8 @@ use thalweg_io::staging::{device_and_inode, inode_and_birth};
 
 /// The file's name.
 pub const STORE_NAME: &str = "STORE";
+/// This file exists from the start of a recovery from the store to its end.
+pub const RECOVERY_NAME: &str = "STORE-RECOVERY";
 /// The folder that tells a directory from its copies. The directory itself cannot, because the roots of two
 /// volumes share an inode. Nor can a file, which `cp -al` links.
 const ANCHOR: &str = "shard-0";

@@ -181,7 +181,7 @@ pub(crate) enum TrimKind {
 pub(crate) enum Requester {
     /// A program, which may change a tiered partition only while its directory owns the store.
     Program,
-    /// A takeover or a recovery, which makes the partitions follow the store.
+    /// A change of the store or of its owner, such as a takeover or a recovery.
     Takeover,
 }
 
@@ -205,10 +205,7 @@ impl ControlRequest {
         reply: Option<ControlReply>,
     ) -> Self {
         let control = Box::new(Control::Configure { partition, config: StoredSettings::default() });
-        let requester = match change {
-            SettingsChange::Configure(_) | SettingsChange::Open(_) => Requester::Program,
-            SettingsChange::Recover(_) | SettingsChange::MakeUndecided(_) => Requester::Takeover,
-        };
+        let requester = if change.is_programs() { Requester::Program } else { Requester::Takeover };
         ControlRequest { control, trim: TrimKind::Local, change: Some(Box::new(change)), requester, reply }
     }
 

@@ -37,6 +37,15 @@ pub(crate) async fn list(store: &dyn ObjectStore) -> Result<Vec<ObjectInfo>, Sto
     store.list(REQUESTS, "", usize::MAX).await
 }
 
+/// How long the owner has not checked the store, as far as the requests of earlier attempts show that. An
+/// owner deletes those that have expired. Call it after [`write`].
+pub(crate) async fn unanswered_for(store: &dyn ObjectStore, owner: u128) -> Result<Duration, StoreError> {
+    let listed = store.list(&address(owner), "", usize::MAX).await?;
+    let times = || listed.iter().map(|request| request.modified_ms);
+    let span = Duration::from_millis(times().max().unwrap_or(0).abs_diff(times().min().unwrap_or(0)));
+    Ok(span.saturating_sub(LIFETIME + RENEW_EVERY))
+}
+
 pub(crate) async fn delete(store: &dyn ObjectStore, requests: &[ObjectInfo]) {
     if !requests.is_empty() {
         let _ = timeout(DELETE_TIMEOUT, delete_all(store, requests)).await;
@@ -107,6 +116,9 @@ mod tests {
         assert_eq!(store.list("", "", 9).await.unwrap(), []);
 
         write(&store, 7).await.unwrap();
+        NOW_MS.fetch_add(60_000, Ordering::Relaxed);
+        write(&store, 7).await.unwrap();
+        assert_eq!(unanswered_for(&store, 7).await.unwrap(), Duration::from_secs(35));
         NOW_MS.fetch_add(20_000, Ordering::Relaxed);
         assert!(
             !Deadlines::default().is_asked(&store, 7).await.unwrap(),

@@ -142,6 +142,11 @@ impl Starts {
         Ok(!self.list(store).await?.is_empty())
     }
 
+    /// Whether a directory with another identity has ever started on the store.
+    pub(crate) async fn has_others_in(&self, store: &dyn ObjectStore) -> Result<bool, StoreError> {
+        Ok(list(store, STARTS).await?.iter().any(|name| !name.starts_with(&self.prefix)))
+    }
+
     /// Checks that the store's last start is this directory's. It writes nothing.
     ///
     /// # Errors

@@ -218,6 +218,9 @@ impl Attachment {
             return Ok(recorded.state);
         } else if recorded.url.is_none() && is_old_backup(log, &self.data_dir) {
             return self.advance(Event::OldBackup);
+        } else if recorded.url.is_none() && log.is_from_backup() {
+            // Its original may have given a store up.
+            resume_tiering(log, &self.data_dir)?;
         }
         self.advance(Event::NewUrl)
     }

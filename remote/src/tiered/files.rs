@@ -17,8 +17,6 @@ use crate::tier::Held;
 use crate::tier::handle::GARBAGE_NAME;
 use crate::tier::manifest::local_copy::MANIFEST_COPY;
 
-/// This file exists from the start of a recovery to its end.
-pub const RECOVERY_NAME: &str = "STORE-RECOVERY";
 /// This file lists the ranges lost in a takeover until a call has returned them. A repeated takeover could
 /// not compute them again.
 pub(super) const LOSS_NAME: &str = "STORE-LOSS";

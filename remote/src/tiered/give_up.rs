@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::internal::{LogExt, attach_archive};
-use thalweg::{Log, Partition, PartitionConfig, Retention};
+use thalweg::internal::{LogExt, PartitionExt, attach_archive};
+use thalweg::{ControlError, Log, Partition, PartitionId, Retention, Ticket};
 use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
 
@@ -58,15 +58,28 @@ pub fn give_up(log: &Log) -> Result<Vec<Held>, OpenError> {
     Ok([files::take_loss(data_dir)?, lost].concat())
 }
 
-fn keeping(retention: Retention) -> PartitionConfig {
-    PartitionConfig::default().with_retention(retention)
+/// The partitions that are tiered, or those that are not, each with its `retention`.
+fn partitions(log: &Log, are_tiered: bool) -> Vec<(Partition, Retention)> {
+    let mut found = Vec::new();
+    for partition in log.partitions() {
+        if let Some(info) = partition.describe().wait()
+            && info.config.tiered == are_tiered
+        {
+            found.push((partition, info.config.retention));
+        }
+    }
+    found
 }
 
-/// Applies the changes in order. They share their syncs.
-fn configure(changes: Vec<(Partition, PartitionConfig)>) -> Result<(), OpenError> {
-    let tickets = Vec::from_iter(changes.iter().map(|(partition, config)| partition.configure(*config)));
-    for (ticket, (partition, _)) in tickets.into_iter().zip(&changes) {
-        ticket.wait().map_err(|source| RecoverError::Create { name: partition.name().to_owned(), source })?;
+/// Makes a change to each partition. The changes share their syncs.
+fn change_all(
+    partitions: &[(Partition, Retention)],
+    change: impl Fn(&Partition) -> Ticket<Result<PartitionId, ControlError>>,
+) -> Result<(), OpenError> {
+    let tickets =
+        Vec::from_iter(partitions.iter().map(|(partition, _)| (partition.name(), change(partition))));
+    for (name, ticket) in tickets {
+        ticket.wait().map_err(|source| RecoverError::Create { name: name.to_owned(), source })?;
     }
     Ok(())
 }
@@ -78,32 +91,20 @@ pub(super) fn go_local(log: &Log, data_dir: &Path, url: &str) -> Result<(), Open
     Attachment::set(log, None);
     attach_archive(log, data_dir, &Source::Recorded.opener());
     log.refuse_tiered_changes(None);
+    let tiered = partitions(log, true);
+    if tiered.is_empty() {
+        return Ok(());
+    }
     let mut given_up: GivenUp = files::read(data_dir, GIVEN_UP_NAME)?.unwrap_or_default();
-    let mut changes = Vec::new();
-    for partition in log.partitions() {
-        let Some(config) = partition.describe().wait().map(|info| info.config).filter(|it| it.tiered) else {
-            continue;
-        };
-        given_up.partitions.insert(partition.name().to_owned(), config.retention);
-        // A compacted partition may leave tiered storage only while it keeps its tombstones.
-        let local = keeping(config.store_retention).with_tiered(false).with_tombstone_age_ms(u64::MAX);
-        changes.push((partition.clone(), local));
-        changes.push((partition, PartitionConfig::default().with_tombstone_age_ms(config.tombstone_age_ms)));
+    for (partition, retention) in &tiered {
+        given_up.partitions.insert(partition.name().to_owned(), *retention);
     }
-    if !changes.is_empty() {
-        files::write(data_dir, GIVEN_UP_NAME, &given_up)?;
-    }
-    configure(changes)
+    files::write(data_dir, GIVEN_UP_NAME, &given_up)?;
+    change_all(&tiered, PartitionExt::give_up_tiering)
 }
 
 /// Undoes what giving up a store has done to the partitions.
 pub(super) fn resume_tiering(log: &Log, data_dir: &Path) -> Result<(), OpenError> {
     let given_up: GivenUp = files::read(data_dir, GIVEN_UP_NAME)?.unwrap_or_default();
-    let mut changes = Vec::new();
-    for (name, retention) in given_up.partitions {
-        if let Ok(partition) = log.partition(&name) {
-            changes.push((partition, keeping(retention).with_tiered(true)));
-        }
-    }
-    configure(changes)
+    change_all(&partitions(log, false), |it| it.resume_tiering(given_up.partitions.get(it.name()).copied()))
 }

@@ -18,10 +18,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::internal::{STORE_NAME, StoreRecord, StoreRole};
+use thalweg::internal::{RECOVERY_NAME, STORE_NAME, StoreRecord, StoreRole};
 use thalweg_io::small_file;
 
-use super::files::{self, GIVEN_UP_NAME, GivenUp, LOSS_NAME, RECOVERY_NAME};
+use super::files::{self, GIVEN_UP_NAME, GivenUp, LOSS_NAME};
 use crate::opening::{OpenError, failed_at};
 use crate::tier::manifest::local_copy::{MANIFEST_COPY, last_copied};
 

@@ -22,6 +22,7 @@ use crate::tier::recovery::accept::check_recoverable;
 use crate::tier::{Acceptance, Held, RecoverError, StartError, TierConfig, TierError};
 
 pub(super) const NO_STORE: &str = "the log has no object store, or is closed";
+const TAKING_OVER: &str = "the data directory is taking its object store over";
 
 /// A log's extension, which is locked during a change of ownership.
 #[derive(Default)]
@@ -123,7 +124,7 @@ fn take_over_if(
     }
     // Neither an append nor retention may outdate the plan.
     attachment.stop(log);
-    log.refuse_tiered_changes(Some("the data directory is taking its object store over".into()));
+    log.refuse_tiered_changes(Some(TAKING_OVER.into()));
     attachment.read_only(log);
     let taken = attachment.take(log, confirm);
     if log.ended().is_none() {
@@ -266,8 +267,11 @@ impl Attachment {
             // An empty store is a new one, whatever its URL. It replaces no partition.
             self.record_url(log)?;
         }
+        log.refuse_tiered_changes(Some(TAKING_OVER.into()));
         block_on(plan.apply())?;
-        self.advance(Event::Taken).map(drop)
+        self.advance(Event::Taken)?;
+        log.refuse_tiered_changes(None);
+        Ok(())
     }
 
     /// Returns the offsets that takeovers have lost since the last call.

@@ -23,13 +23,16 @@ use crate::api::memory::adopt_directory;
 use crate::config::access::MemberLock;
 use crate::config::memory::resolved;
 use crate::config::{Access, Config};
-use crate::files::store_record::store_url;
+use crate::files::store_record::{RECOVERY_NAME, store_url};
 use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
 use crate::mailbox::ahead::AheadBudget;
 use crate::recovery::open::{OpenError, check_fixed};
 use crate::shard::thread::Opened;
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
+
+/// How long a process waits for an owner that recovers the log from its store.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_mins(15);
 
 /// The pause between two looks for an owner is a sixteenth of the search so far, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
@@ -181,13 +184,22 @@ impl Search {
 
     /// Looks until it has a role. It gives an exclusive holder as long as an exclusive opening does.
     fn finish(&mut self, poller: &Poller) -> Result<Role, OpenError> {
-        let (start, timeout) = (monotonic(), Duration::from_millis(self.config.commit.io_timeout_ms.into()));
-        let (mut ready, mut owner_seen_at) = (Ready::default(), start);
+        let began = monotonic();
+        let timeout = Duration::from_millis(self.config.commit.io_timeout_ms.into());
+        let mut start = began;
+        let mut owner_seen_at = began;
+        let mut ready = Ready::default();
         loop {
             if let Some(role) = self.look(poller)? {
                 return Ok(role);
             } else if self.unwelcomed.is_some() {
                 owner_seen_at = monotonic();
+                // A recovery may wait minutes for the store's previous owner.
+                if elapsed(began) < RECOVERY_WAIT_MAX
+                    && small_file::exists(&self.config.data_dir, RECOVERY_NAME)
+                {
+                    start = owner_seen_at;
+                }
             }
             let is_exclusive = elapsed(owner_seen_at) > LOCK_TIMEOUT;
             if let Some(LockError::Held { root, holder, .. }) = self.refusal.take_if(|_| is_exclusive) {

@@ -79,8 +79,7 @@ impl Durable {
     /// Fails if nobody has said whether a partition belongs in the store. Uploading it could publish what was
     /// meant to stay local, and leaving it out could lose what was meant to be safe.
     pub(super) fn check_decided(&self) -> Result<(), TierError> {
-        // A directory that does not own its store could upload nothing after a decision either.
-        if self.undecided.is_empty() || self.log.tiered_refusal().is_some() {
+        if self.undecided.is_empty() {
             return Ok(());
         }
         let names = self.undecided.iter().take(NAMES_MAX).cloned().collect();

@@ -126,5 +126,8 @@ pub(crate) fn close_embedded(run: Run) -> Option<Result<(), Arc<str>>> {
     let closed = block_on(tier.on_own_threads(async move { run.finish(&closing).await }));
     drop_and_wait(tier);
     let closed = closed.unwrap_or_else(|| Err("the uploads were interrupted".to_owned()));
-    Some(closed.map_err(|reason| log.tiered_refusal().unwrap_or_else(|| reason.into())))
+    Some(closed.map_err(|reason| match log.tiered_refusal() {
+        Some(refusal) => format!("{refusal}; {reason}").into(),
+        None => reason.into(),
+    }))
 }

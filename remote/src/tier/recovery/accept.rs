@@ -52,6 +52,8 @@ pub struct Acceptance {
     is_store_older: bool,
     /// See [`Sides::has_original`].
     has_original: bool,
+    /// Whether the store's owner is a recovered log, which has given the partitions other ids.
+    is_others: bool,
     pub(super) steps: Steps,
 }
 
@@ -136,12 +138,15 @@ impl Acceptance {
         };
         let record = log.data_dir().and_then(|it| StoreRecord::read(it).ok()).flatten();
         let is_copy = record.is_some_and(|it| it.role == StoreRole::Copy);
-        let is_others = is_foreign && root.owner != !identity;
+        // An interrupted takeover has hidden the owner, which may have been any log that has used the store.
+        let is_others = is_foreign
+            && (root.owner != !identity || starts.has_others_in(&*store).await.map_err(TierError::from)?);
         let mut plan = Acceptance {
             is_directory_older: is_superseded || is_foreign || root.number > known.number,
             is_store_older: is_stale || root.number < known.number,
             // A backup has no copy of the manifest.
-            has_original: known.number == 0 || (is_copy && !is_others),
+            has_original: !is_others && (is_copy || known.number == 0),
+            is_others,
             log: log.clone(),
             store,
             starts,
@@ -266,7 +271,8 @@ impl Acceptance {
         let known = self.known.of_id(info.id).filter(|_| !self.is_store_older);
         let uploaded_end = known.map_or(Offset(0), PartitionEntry::end);
         // An entry keeps its number, but a directory that creates the partition again gives it another id.
-        let is_same_entry = known.map_or(info.id == meta.id, |it| it.meta.number == meta.number);
+        let is_same_entry =
+            known.map_or(info.id == meta.id && !self.is_others, |it| it.meta.number == meta.number);
         let proven_end = if is_same_entry { uploaded_end } else { Offset(0) };
         let unproven = proven_end.max(info.local_start)..entry.end().min(info.log_end);
         let sides = Sides {

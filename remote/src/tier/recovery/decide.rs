@@ -5,7 +5,7 @@
 //!
 //! | The disk has | The partition |
 //! |---|---|
-//! | Other records, or a partition that may only share the name | is recovered from the store |
+//! | Other records, or records that may be others | is recovered from the store |
 //! | No tail, and fewer records, a trim that the store lacks, or values that may be erased | is recovered |
 //! | A tail that starts after a hole | is recovered |
 //! | A tail, and a trim of records that another directory may have written | is recovered |
@@ -63,10 +63,17 @@ impl Sides {
         shared_end.max(self.uploaded_end).max(self.on_disk.start)
     }
 
+    /// Whether the store has records that this directory does not know to have uploaded.
+    fn has_unknown_records(&self) -> bool {
+        self.stored.end > self.uploaded_end.max(self.stored.start)
+    }
+
     fn keeps(&self) -> bool {
         let is_same = match self.comparison {
             Comparison::Same => true,
             Comparison::DiffersFrom(_) => false,
+            // Another directory has written records that cannot be compared.
+            Comparison::Unknown if !self.has_original && self.has_unknown_records() => false,
             Comparison::Unknown => self.is_same_entry,
         };
         if !is_same {
@@ -79,7 +86,7 @@ impl Sides {
         if self.is_tiered && self.on_disk.start > self.stored.end.max(self.trimmed_to) {
             return false;
         }
-        let knows_stored = self.comparison == Comparison::Same || self.stored.end <= self.uploaded_end;
+        let knows_stored = self.comparison == Comparison::Same || !self.has_unknown_records();
         !trims_store || knows_stored
     }
 
@@ -125,6 +132,7 @@ mod tests {
     fn the_disk_adds_only_a_tail_that_continues_the_store() {
         check(displaced(0..3, 0..8, Comparison::Unknown), true, None);
         check(displaced(0..5, 0..8, Comparison::DiffersFrom(Offset(3))), false, Some(3..8));
+        check(displaced(0..5, 0..8, Comparison::Unknown), false, Some(3..8));
         check(displaced(5..5, 0..8, Comparison::Unknown), true, Some(3..5));
         check(displaced(9..12, 0..8, Comparison::Unknown), false, Some(3..8));
         check(backup(0..5, 0..8, Comparison::Same), true, None);

@@ -42,10 +42,12 @@ pub(super) async fn await_release(
     requests::write(store, root.owner).await?;
     let mut asked_at = Instant::now();
     let mut heard_at = Instant::now();
+    // A supervisor may kill each attempt before its wait is over.
+    let mut earlier_silence = requests::unanswered_for(store, root.owner).await?;
     let mut polls = 0;
     while let Some(check_interval) = running_owner(store, root.owner).await? {
         let silence_max = silence_max(wait_ms, check_interval);
-        if heard_at.elapsed() >= silence_max {
+        if heard_at.elapsed() + earlier_silence >= silence_max {
             tracing::warn!("the store's owner is silent; what it has not uploaded is lost");
             break;
         }
@@ -63,6 +65,7 @@ pub(super) async fn await_release(
             let newer = load(store).await?;
             if newer.owner != root.owner || uploaded_offsets(&newer) > uploaded_offsets(&root) {
                 heard_at = Instant::now();
+                earlier_silence = Duration::ZERO;
             }
             root = newer;
         }

@@ -68,7 +68,7 @@ fn a_backup_takes_the_settings_starts_and_erasures_that_followed_it() {
 
 #[test]
 fn a_partition_that_was_created_again_does_not_get_the_erased_records() {
-    for records in [0, 1, 3] {
+    for (records, is_recovered) in [(0, false), (1, false), (3, false), (0, true)] {
         let site = Site::new();
         let engine = site.open("data");
         append(&engine, "p", "a", 0..2);
@@ -76,6 +76,10 @@ fn a_partition_that_was_created_again_does_not_get_the_erased_records() {
         engine.delete("p").unwrap();
         append(&engine, "p", "b", 0..records);
         engine.close().unwrap();
+        if is_recovered {
+            // That gives the partition its first id again.
+            site.recover("deployed", 1).close().unwrap();
+        }
 
         let before = site.objects();
         let engine = site.restore("restored");
@@ -182,4 +186,53 @@ fn an_older_store_does_not_bring_a_retention_back() {
     assert_eq!(take_over(&engine).unwrap(), []);
     let settings = engine.partition("p").unwrap().describe().wait().unwrap().config;
     assert_eq!((settings.store_retention.bytes_max, is_tiered(&engine, "later")), (None, false));
+}
+
+#[test]
+fn a_compacted_partition_that_cannot_be_compared_is_not_joined_to_the_stores() {
+    let site = Site::new();
+    let keyed = |count| Vec::from_iter((0..count).map(|it| Record::new("v").with_key(format!("{it}"))));
+    let engine = site.open("first");
+    engine
+        .create("p", PartitionConfig::default().with_compact(true))
+        .unwrap()
+        .append_blocking(keyed(3))
+        .unwrap();
+    engine.close().unwrap();
+    let engine = site.open_offline("first");
+    engine.partition("p").unwrap().append_blocking(keyed(5)).unwrap();
+    engine.backup(site.path("backup")).wait().unwrap();
+    engine.close().unwrap_err();
+    let second = site.recover("second", 1);
+    second.partition("p").unwrap().append_blocking(keyed(2)).unwrap();
+    second.close().unwrap();
+    assert_eq!(would_drop(&site.open("first")), [held("p", 3..8)]);
+    assert_eq!(would_drop(&site.restore("restored")), [held("p", 0..8)]);
+}
+
+#[test]
+fn a_new_store_gets_what_was_given_up_unless_the_program_has_opted_out_also_after_a_restore() {
+    let site = Site::new();
+    let tiered = |is_tiered| PartitionConfig::default().with_tiered(is_tiered);
+    let engine = site.open("data");
+    engine.create("stated", tiered(true)).unwrap();
+    for name in ["stated", "default", "opted out", "configured"] {
+        append(&engine, name, "a", 0..1);
+    }
+    give_up(&engine).unwrap();
+    engine.open_or_create("opted out", tiered(false)).unwrap();
+    engine.partition("configured").unwrap().configure(tiered(false)).wait().unwrap();
+    engine.backup(site.path("backup")).wait().unwrap();
+    engine.close().unwrap();
+    let states = |log: &Log| ["stated", "default", "opted out", "configured"].map(|it| is_tiered(log, it));
+
+    let engine = site.open_on("data", "second");
+    assert_eq!(states(&engine), [true, true, false, false]);
+    engine.close().unwrap();
+
+    thalweg::restore(site.path("backup"), site.path("restored")).unwrap();
+    let engine = site.open_on("restored", "third");
+    engine.open_or_create("stated", tiered(true)).unwrap();
+    assert_eq!(states(&engine), [true, false, false, false]);
+    assert!(engine.close().unwrap_err().to_string().contains("default"));
 }
