@@ -43,8 +43,7 @@ impl Membership {
 
     async fn resign(&self, is_fit: impl Fn(NodeId) -> bool) {
         let id = self.local.id;
-        let fence = || Ok::<_, ChangeError>((Proposal::of_requests(vec![Request::Fence(id)]), ()));
-        let fenced = self.metadata_log.change(HANDOVER_TIMEOUT, fence).await.map(drop);
+        let fenced = self.fence_in_metadata().await;
         let resigned = calls::command(
             &self.health,
             Command::Decide(Request::Fence(id)),
@@ -61,5 +60,25 @@ impl Membership {
             }
         })
         .await;
+    }
+
+    /// Has the controller move this node's partitions, and waits until the nodes know their new leaders.
+    async fn fence_in_metadata(&self) -> Result<(), ChangeError> {
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        let proposal = Proposal::of_requests(vec![Request::Fence(self.local.id)]);
+        let (outcome, _) = self.metadata_log.propose(&proposal, deadline).await?;
+        // The Raft leader fences a node that is leaving, which then gets no more metadata.
+        let cut_off = async {
+            while self.local.quorum.state().image.is_alive(self.local.id) {
+                sleep(TICK / 10).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            applied = self.local.applied.wait_for(outcome.end, deadline) => applied?,
+            () = cut_off => return Ok(()),
+        }
+        self.metadata_log.settle(outcome.end).await;
+        Ok(())
     }
 }

@@ -131,7 +131,7 @@ impl MetadataLog {
 
     /// A client that has changed something through one node expects to find it on all. The changes that this
     /// node has applied together share one round of requests.
-    async fn settle(self: &Arc<Self>, end: Offset) {
+    pub(crate) async fn settle(self: &Arc<Self>, end: Offset) {
         let round = {
             let mut latest = lock(&self.settling);
             let running = latest.as_ref().filter(|it| it.0 >= end).and_then(|it| it.1.upgrade());
