@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::fork::CloseOnFork;
+use crate::owner::Owner;
 use crate::real_files::{FILE_MODE, create_root};
 
 /// A holder that was killed, or a program that it has just started, keeps the lock for a moment.
@@ -28,10 +30,7 @@ impl LockedFile {
     /// An I/O error.
     pub fn open(dir: &Path, name: &str, bytes_max: u64) -> io::Result<Option<(LockedFile, Vec<u8>)>> {
         create_root(dir)?;
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false);
-        options.mode(FILE_MODE.bits()).custom_flags(libc::O_NOFOLLOW);
-        let locked = LockedFile(CloseOnFork::open(|| options.open(dir.join(name)))?);
+        let locked = LockedFile(open_or_create(dir, name)?);
         let (file, start) = (locked.file(), Instant::now());
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
@@ -70,6 +69,23 @@ impl LockedFile {
     /// An I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file().sync_data()
+    }
+}
+
+fn open_or_create(dir: &Path, name: &str) -> io::Result<CloseOnFork<File>> {
+    let mut options = File::options();
+    options.read(true).write(true).mode(FILE_MODE.bits()).custom_flags(libc::O_NOFOLLOW);
+    match CloseOnFork::open(|| options.clone().create_new(true).open(dir.join(name))) {
+        Ok(created) => {
+            if let Some(owner) = Owner::of(File::open(dir)?.as_fd()) {
+                owner.give(created.as_fd());
+            }
+            Ok(created)
+        }
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            CloseOnFork::open(|| options.open(dir.join(name)))
+        }
+        Err(error) => Err(error),
     }
 }
 

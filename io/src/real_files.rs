@@ -21,6 +21,7 @@ use slab::Slab;
 use crate::backend::{FileId, Nanos, Op, OpenMode, Reply};
 use crate::data_dir::{DataDir, Outcome};
 use crate::descriptors::reserve_stdio;
+use crate::owner::Owner;
 use crate::wake::Wake;
 
 /// Permissions of new files, before the process's umask.
@@ -146,7 +147,8 @@ pub(crate) fn dir_path(path: &Path) -> io::Result<CString> {
     if path.as_os_str().is_empty() { Ok(CString::from(c".")) } else { file_path(path) }
 }
 
-/// Creates `root` and the directories above it that do not exist yet, and makes their names durable.
+/// Creates `root` and the directories above it that do not exist yet, and makes their names durable. In
+/// another user's directory, the superuser creates them for that user.
 ///
 /// # Errors
 /// An I/O error, such as a lack of permission or a path component that is not a directory.
@@ -158,8 +160,9 @@ pub(crate) fn create_root(root: &Path) -> io::Result<()> {
     }
     while let Some(dir) = missing.pop() {
         match rustix::fs::mkdir(dir, DIR_MODE) {
+            Ok(()) => give_to_owner_of_parent(dir)?,
             Err(Errno::EXIST) if dir.is_dir() => {}
-            result => result?,
+            Err(errno) => return Err(errno.into()),
         }
         match sync_parent(dir) {
             // The parent is writable but not readable, so sync its whole file system instead.
@@ -168,6 +171,21 @@ pub(crate) fn create_root(root: &Path) -> io::Result<()> {
             }
             result => result?,
         }
+    }
+    Ok(())
+}
+
+/// Applies the rule of [`Owner`] to a directory that this process has just created.
+fn give_to_owner_of_parent(created: &Path) -> io::Result<()> {
+    let Some(name) = created.file_name() else { return Ok(()) };
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let parent = rustix::fs::open(parent(created), flags | OFlags::PATH, Mode::empty())?;
+    // In a directory such as `/tmp`, any user could claim it by creating the file `LOCK`.
+    if Mode::from_raw_mode(rustix::fs::fstat(&parent)?.st_mode).contains(Mode::SVTX) {
+        return Ok(());
+    }
+    if let Some(owner) = Owner::of(parent.as_fd()) {
+        owner.give(rustix::fs::openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?.as_fd());
     }
     Ok(())
 }
@@ -318,6 +336,21 @@ mod tests {
         assert!(root.is_dir());
         std::fs::write(root.join("file"), b"").unwrap();
         assert!(create_root(&root.join("file")).is_err());
+    }
+
+    #[test]
+    fn a_new_root_belongs_to_the_owner_of_its_parent_unless_that_is_sticky() {
+        let dir = tempfile::tempdir().unwrap();
+        let uid = |name: &str| dir.path().join(name).metadata().unwrap().uid();
+        let own = uid(".");
+        // This fails for other users than root, who then own everything themselves.
+        let _ = std::os::unix::fs::chown(dir.path(), Some(65_534), None);
+        create_root(&dir.path().join("a/b")).unwrap();
+        crate::locked_file::LockedFile::open(&dir.path().join("a/b"), "file", 0).unwrap();
+        assert_eq!(["a", "a/b", "a/b/file"].map(uid), [uid("."); 3]);
+        std::fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
+        create_root(&dir.path().join("own")).unwrap();
+        assert_eq!(uid("own"), own);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use thalweg_remote::internal::tiered::absolute_url;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{RecoverError, Recovered, TierError};
 
+use crate::commands::restore::owner_note;
 use crate::commands::tier::{FromArgs, attachment, catalog, explain, explain_opening, runtime};
 use crate::global::Global;
 use crate::open;
@@ -117,9 +118,10 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     } else {
         let Recovered { partitions, offsets, bytes } = recovered;
         out.line(format_args!(
-            "recovered {partitions} partitions with {offsets} offsets into {}; their {} stay in the store, \
-             and are read from there",
+            "recovered {partitions} partitions with {offsets} offsets into {}{}; their {} stay in the \
+             store, and are read from there",
             data_dir.display(),
+            owner_note(&data_dir),
             size(bytes)
         ))?;
         if aborted_transactions > 0 {

@@ -1,6 +1,7 @@
 //! `thalweg restore`: makes a data directory from a backup. `cluster/restore.rs` does that for a cluster.
 
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -61,10 +62,20 @@ pub(crate) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<ExitCod
             label.node
         ));
     }
+    let owner_note = owner_note(&data_dir);
     let data_dir = &data_dir.display().to_string();
-    let text = format!("restored {} to {data_dir}; no corruption found", size(total_bytes));
+    let text = format!("restored {} to {data_dir}{owner_note}; no corruption found", size(total_bytes));
     print_result(global, &JsonReport { data_dir, total_bytes }, text)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The words that follow the name of a new data directory if no user but root can open its log.
+pub(super) fn owner_note(data_dir: &Path) -> &'static str {
+    if data_dir.metadata().is_ok_and(|found| found.uid() == 0) {
+        " (owned by root: use `chown -R` if another user runs the service)"
+    } else {
+        ""
+    }
 }
 
 fn has_parts(backup: &Path) -> bool {

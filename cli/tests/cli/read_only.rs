@@ -111,3 +111,24 @@ fn what_root_writes_belongs_to_the_owner_of_the_directory() {
     }
     assert_eq!(unprivileged(&home, "log append p three").succeeds(), "2\n");
 }
+
+#[test]
+fn root_recovers_a_log_and_creates_its_store_for_the_owner_of_the_parent_directory() {
+    if !is_root() {
+        return not_run("root in another user's directory", "needs root");
+    }
+    let home = Home::new();
+    home.write("config.toml", "");
+    set_mode(&home.path("."), 0o755);
+    fs::create_dir(home.path("roots")).unwrap();
+    std::os::unix::fs::chown(home.path("."), Some(NOBODY), Some(NOBODY)).unwrap();
+    let url = crate::embedding::tiered_log(&home, "p");
+    fs::remove_dir_all(home.path("data")).unwrap();
+    assert!(!home.run(&format!("recover --yes --from {url}")).succeeds().contains("owned by root"));
+    for path in [tree(&home.path("data")), tree(&home.path("bucket"))].concat() {
+        assert_eq!(fs::metadata(&path).unwrap().uid(), NOBODY, "{}", path.display());
+    }
+    assert_eq!(unprivileged(&home, "log append p four").succeeds(), "4\n");
+    let drill = home.run(&format!("recover --drill --from {url} --data-dir roots/data"));
+    assert!(drill.succeeds().contains("owned by root"));
+}

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -79,8 +80,11 @@ impl Journaled {
         if journal.objects().contains_key(name) || self.files.info(name)?.is_some() {
             return Ok(Created::Exists);
         }
-        File::options().write(true).create_new(true).mode(FILE_MODE.bits()).open(self.root.join(name))?;
-        File::open(&self.root)?.sync_all().map(|()| Created::Yes)
+        let file =
+            File::options().write(true).create_new(true).mode(FILE_MODE.bits()).open(self.root.join(name))?;
+        let folder = File::open(&self.root)?;
+        access::Access::of(folder.as_fd())?.created(file.as_fd());
+        folder.sync_all().map(|()| Created::Yes)
     }
 
     /// Refuses a name that is another object's directory, or whose path goes through another object.
