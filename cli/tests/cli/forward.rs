@@ -4,6 +4,7 @@ mod link;
 mod loss;
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
@@ -84,6 +85,52 @@ fn records_that_have_left_the_disk_are_forwarded_from_the_store() {
 }
 
 #[test]
+fn it_goes_on_after_a_recovery_that_lost_nothing_and_otherwise_says_where() {
+    let rig = Rig { log: Home::new(), broker: Served::new("") };
+    rig.broker.run("topic create events").quiet();
+    rig.log.write("config.toml", "");
+    let url = crate::embedding::tiered_log(&rig.log, "events");
+    let recover = || {
+        fs::remove_dir_all(rig.log.path("data")).unwrap();
+        rig.log.run(&format!("recover --yes --from {url}")).succeeds();
+    };
+    rig.forward("events --once").succeeds();
+    // The second recovery meets the position that a run without new records has stored.
+    for new in [4..4, 4..6] {
+        recover();
+        rig.append(new.clone());
+        rig.forward("events --once").succeeds();
+        assert_eq!(rig.topic(), numbers(0..new.end));
+    }
+
+    // The store never gets the last record that is forwarded, and the recovered log reuses its offset.
+    let copy = Command::new("cp").arg("-a").args([rig.log.path("bucket"), rig.log.path("earlier")]).status();
+    assert!(copy.unwrap().success());
+    rig.append(6..7);
+    rig.forward("events --once").succeeds();
+    fs::remove_dir_all(rig.log.path("bucket")).unwrap();
+    fs::rename(rig.log.path("earlier"), rig.log.path("bucket")).unwrap();
+    recover();
+    rig.append(7..9);
+    rig.forward("events").fails(1, &["store lacks the last record", "went on at offset 6", "--from 6"]);
+    rig.forget_position();
+    rig.forward("events --once --from 6").succeeds();
+    assert_eq!(rig.topic(), numbers(0..9));
+}
+
+#[test]
+fn it_waits_for_a_partition_that_does_not_exist_yet() {
+    let rig = Rig::new("");
+    let mut forwarder = rig.follow_at(&rig.broker.address, "later=events");
+    let mut warning = String::new();
+    BufReader::new(forwarder.stderr.as_mut().unwrap()).read_line(&mut warning).unwrap();
+    assert!(warning.contains("no partition \"later\" yet"), "{warning}");
+    rig.log.run("log append later --create 0").quiet();
+    rig.expect("0\n");
+    stopped(forwarder).succeeds();
+}
+
+#[test]
 fn the_offset_header_says_where_to_go_on_without_a_position() {
     let rig = Rig::new("");
     rig.log.run("log append events -H a=1 3").quiet();
@@ -119,7 +166,7 @@ fn each_route_goes_on_from_its_position_and_shows_its_lag() {
     rig.forward("events app/audit=events").fails(1, &["two routes"]);
     rig.forward("events=events:2").fails(1, &["no partition 2"]);
     rig.forward("events=missing").fails(1, &["\"missing\""]);
-    rig.forward("missing=events").fails(1, &["no partition \"missing\""]);
+    rig.forward("missing=events --once").fails(1, &["no partition \"missing\""]);
     rig.forward("app/audit=events").fails(1, &["another partition"]);
 }
 

@@ -92,13 +92,17 @@ impl Checkpoint {
 
     /// Maps this position to `partition`, which a recovery or a takeover has created in place of the
     /// original. Both reuse lost offsets, so the store must have the exact record that was read last.
-    pub(super) fn carried_over(
+    ///
+    /// # Errors
+    /// That record cannot be read at present.
+    pub fn carried_over(
         self,
         partition: &Partition,
         local_start: Offset,
+        checksum: Checksum,
     ) -> Result<Option<Checkpoint>, AttachError> {
         let last = self.witness.filter(|it| it.offset.plus(1) >= self.next() && it.offset < local_start);
-        let is_kept = last.map_or(Ok(None), |it| it.is_kept(partition, Witness::checksum))? == Some(true);
+        let is_kept = last.map_or(Ok(None), |it| it.is_kept(partition, checksum))? == Some(true);
         Ok(is_kept.then_some(Checkpoint { partition: partition.id, point: HistoryPoint::default(), ..self }))
     }
 

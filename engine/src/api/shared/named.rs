@@ -76,7 +76,7 @@ impl Reader<Named> {
         let (directory, found) = (attachment.view.identity(), &attachment.found);
         if (stored.directory, stored.checkpoint.partition) != (directory, found.info.id)
             && let Some(checkpoint) =
-                stored.checkpoint.carried_over(&found.partition, found.info.local_start)?
+                stored.checkpoint.carried_over(&found.partition, found.info.local_start, Witness::checksum)?
         {
             stored = Position { directory, checkpoint };
             file.replace(stored)?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use serde::Serialize;
+use thalweg::{AttachError, LogView};
 use thalweg_broker::client::{Producer, ProducerOptions, TopicClient};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,7 +26,7 @@ use crate::global::Global;
 use crate::open;
 use crate::terminal::errors::{self, WithHint};
 use crate::terminal::interrupt::Interrupt;
-use crate::terminal::output::{Out, table};
+use crate::terminal::output::{Out, remark, table};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
 
 /// How often the command looks for a signal, and updates its progress.
@@ -107,7 +108,8 @@ pub(crate) fn run(global: &Global, args: &ForwardArgs) -> anyhow::Result<ExitCod
     args.archive.read_through();
     let routes: Vec<Arc<Shared>> = open::view(global, |view| {
         let open = |route: &Route| {
-            Ok(Arc::new(Shared::new(route.clone(), route.id(&args.id), Source::open(&view, &route.name)?)))
+            let source = args.open_source(&view, &route.name)?;
+            Ok(Arc::new(Shared::new(route.clone(), route.id(&args.id), source)))
         };
         args.routes.iter().map(open).collect()
     })?;
@@ -133,6 +135,22 @@ pub(crate) fn run(global: &Global, args: &ForwardArgs) -> anyhow::Result<ExitCod
 }
 
 impl ForwardArgs {
+    /// A service may start before its program has created the partition, so it waits for that.
+    fn open_source(&self, view: &LogView, name: &str) -> Result<Source, AttachError> {
+        let mut has_warned = false;
+        loop {
+            match Source::open(view, name) {
+                Err(AttachError::NoSuchPartition(_)) if !self.once && !self.status => {}
+                opened => return opened,
+            }
+            if !has_warned {
+                remark(format_args!("warning: there is no partition {name:?} yet; waiting for it"));
+                has_warned = true;
+            }
+            std::thread::sleep(TICK);
+        }
+    }
+
     async fn connect(&self, connector: &Connector, shared: &Arc<Shared>) -> anyhow::Result<Forwarder> {
         let topic =
             TopicClient::open(connector.connect().await?, &shared.route.topic, connector.timeout()).await?;

@@ -122,6 +122,12 @@ impl Forwarder {
                 "give each log its own partition of the topic, or its own --id; to replace the old log, {}",
                 self.shared.how_to_restart("earliest")
             )),
+            Some(Mismatch::NotInStore { next, local_start, .. }) => Some(format!(
+                "if this log was recovered from that one's store, it went on at offset {local_start}, or \
+                 earlier if records have left its disk since; to forward only its new records, {}; if it is \
+                 an unrelated log, give it its own --id",
+                self.shared.how_to_restart(local_start.min(next))
+            )),
             Some(Mismatch::Trimmed { start, .. } | Mismatch::Tiered { start, .. }) => {
                 Some(format!("to go on without those records, {}", self.shared.how_to_restart(start)))
             }
@@ -328,13 +334,13 @@ impl Forwarder {
         let Some(found) = self.producer.topic().committed(id, route.partition, stable).await? else {
             return Ok(None);
         };
-        let position: Position = serde_json::from_str(&found.metadata)
+        let mut position: Position = serde_json::from_str(&found.metadata)
             .map_err(|_| anyhow!("the offset of group {id:?} was not committed by a forwarder"))
             .hint(format!(
                 "choose another --id; if the group was reset, {}",
                 self.shared.how_to_restart("OFFSET")
             ))?;
-        source.check(&position)?;
+        source.check(&mut position)?;
         self.shared.set_next(position.next);
         Ok(Some((position, found.offset)))
     }

@@ -29,6 +29,11 @@ pub(super) enum Mismatch {
         "its position belongs to another log ({0}): the log was replaced, or another one uses this topic"
     )]
     OtherLog(String),
+    #[error(
+        "its position, offset {next}, belongs to another log ({log}), and this log's store lacks the last \
+         record that was forwarded"
+    )]
+    NotInStore { log: String, next: u64, local_start: u64 },
     #[error("its position belongs to another partition, or this one was deleted and created again")]
     Recreated,
     #[error(
@@ -118,9 +123,9 @@ impl Source {
     }
 
     /// Fails unless this partition is the one that `position` was taken of, and still has what follows it.
-    pub(super) fn check(&self, position: &Position) -> anyhow::Result<()> {
+    /// After a recovery from the store, it moves the position to the recovered partition.
+    pub(super) fn check(&self, position: &mut Position) -> anyhow::Result<()> {
         let (info, next) = (self.describe()?, position.next);
-        ensure!(position.log == self.identity(), Mismatch::OtherLog(position.log.clone()));
         let mut stored = Checkpoint {
             partition: PartitionId(u32::try_from(position.partition).map_err(|_| Mismatch::Recreated)?),
             offset: Some(Offset(next)),
@@ -128,7 +133,22 @@ impl Source {
             point: position.point.unwrap_or_default(),
             since: Offset(position.since.unwrap_or_default()),
         };
-        let checked = self.view.check_position(&info.name, &mut stored, |it| Fingerprint::from(it).crc32c);
+        if (position.log != self.identity() || stored.partition != info.id)
+            && let Some(carried) = stored.carried_over(&self.partition, info.local_start, checksum)?
+        {
+            stored = carried;
+            position.log = self.identity();
+            position.partition = info.id.0.into();
+            position.point = None;
+        }
+        if position.log != self.identity() {
+            let log = position.log.clone();
+            // A recovery leaves the store's records off the disk.
+            let may_be_recovered = info.config.tiered && info.local_start > Offset(0);
+            ensure!(may_be_recovered, Mismatch::OtherLog(log));
+            bail!(Mismatch::NotInStore { log, next, local_start: info.local_start.0 });
+        }
+        let checked = self.view.check_position(&info.name, &mut stored, checksum);
         let checked = checked.or_else(|error| self.check_start(&info, next).and(Err(error.into())))?;
         *lock(&self.tombstones) = checked.map_err(|discontinuity| match discontinuity {
             Discontinuity::OtherPartition => Mismatch::Recreated,
@@ -233,6 +253,10 @@ impl Source {
         }
         Ok(())
     }
+}
+
+fn checksum(record: &thalweg::RecordView<'_>) -> u32 {
+    Fingerprint::from(record).crc32c
 }
 
 /// Names the record in an error of its decoding. Boxed, so that a task can keep it across an `await`.

@@ -187,7 +187,7 @@ pub(super) fn carry_over(
         let entry = stored.get_mut(&summary.name).filter(|it| is_other_directory || it.partition != id);
         let Some(entry) = entry else { continue };
         let partition = partition_of(log, id, summary);
-        if let Some(carried) = entry.carried_over(&partition, summary.local_start)? {
+        if let Some(carried) = entry.carried_over(&partition, summary.local_start, Witness::checksum)? {
             (*entry, is_confirmed) = (carried, true);
         } else if is_other_directory {
             // No opening of this directory has written that point, so the entry counts as rolled back.
