@@ -65,3 +65,15 @@ pub enum ChangeError {
     #[error("{0}")]
     Refused(String),
 }
+
+/// Why the program on another node has not responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// The node has done nothing, for example because its release does not know the request.
+    #[error("the node has declined the request")]
+    Declined,
+    /// The connection has failed, and the request may still take effect.
+    #[error("the request or its response was lost")]
+    Lost,
+}

@@ -21,7 +21,9 @@ use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded};
-use crate::node::{BrokerError, Deployment, Parts, Ports, Running, blocking, fitted, open_engine, trimming};
+use crate::node::{
+    BrokerError, Deployment, Parts, Ports, Running, blocking, fitted, handover, open_engine, trimming,
+};
 use crate::partition::ProducerStates;
 use crate::recovery::{RestoreError, StatedDefaults};
 use crate::security::SecurityError;
@@ -180,6 +182,7 @@ async fn open(
                     weak_broker.upgrade()?.topics.set_aside.discard();
                     Some(request)
                 }
+                Some(PeerRequest::Handover) => handover::respond(&*weak_broker.upgrade()?, &request).await,
                 Some(PeerRequest::BackupStep) => back_up(&*weak_broker.upgrade()?, &request).await,
                 None => respond_to_peer(&transactions?, &request).await,
             }

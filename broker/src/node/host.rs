@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use thalweg::config::PartitionSettings;
 use thalweg::detail::Priority;
 use thalweg::{BatchView, LeaderEpoch, Offset, Replica};
+use thalweg_cluster::controller::Handover;
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
@@ -24,7 +25,7 @@ use crate::node::{commands, trimming};
 use crate::partition::{Replicated, TopicPartition};
 use crate::services::Broker;
 use crate::settings::of_replica;
-use crate::topology::GROUPS;
+use crate::topology::{GROUPS, handovers};
 use crate::transactions::ends_transaction;
 
 /// How often the replicas are checked for failures in the background.
@@ -226,6 +227,11 @@ impl Host for BrokerHost {
         self.broker.topics.set_aside.follow(&followed);
         followed.retired.iter().for_each(|retired| self.led.set(retired.key, None));
         replicas.follow(&followed, partitions).into_iter().for_each(|work| drop(tokio::spawn(work)));
+    }
+
+    fn prepare_handovers(&self, asked: Vec<Handover>) -> BoxFuture<'static, Vec<Handover>> {
+        let node = self.node.clone();
+        Box::pin(async move { handovers::prepare(&node, asked).await })
     }
 
     fn registered(&self) {

@@ -7,6 +7,7 @@ mod defaults;
 mod error;
 mod forgotten;
 mod founding;
+mod handover;
 mod health;
 mod host;
 mod launch;

@@ -15,7 +15,7 @@ use crate::admin::Admin;
 use crate::catalog::{NO_STORE, TopicError};
 use crate::config::{BrokerConfig, ConfigError};
 use crate::node::host::BrokerHost;
-use crate::node::{BrokerError, health, stateless};
+use crate::node::{BrokerError, handover, health, stateless};
 use crate::server::{Admission, Bound, Stop};
 use crate::services::Broker;
 use crate::transactions;
@@ -166,6 +166,7 @@ impl Running {
             admin.stopping();
         }
         if let Some(node) = node.as_ref().filter(|_| !has_failed) {
+            handover::prepare_shutdown(&broker).await;
             node.hand_over().await;
         }
         broker.is_stopping.send_replace(true);

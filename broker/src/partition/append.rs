@@ -26,7 +26,7 @@ pub(crate) struct Confirmation {
 impl Confirmation {
     /// Resolves when the appended records before `end` may be acknowledged. It has no timeout.
     pub(crate) async fn wait(&self, end: u64) -> Result<(), ResponseError> {
-        if !self.needs_commit {
+        if !self.needs_commit && self.leader.try_acknowledge_early(Offset(end)) {
             return self.leader.check_leadership();
         }
         self.leader.committed(end).await?;
@@ -65,7 +65,7 @@ impl Leader {
         }
         // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
         let Ok(mut producers) = self.producers() else { return Decision::Wait };
-        if self.is_sealed() {
+        if self.is_sealed() || self.has_stopped_writes() {
             return Decision::Wait;
         }
         producers.admit(header, arrival, now_ms, |producers, ticket| {
@@ -82,7 +82,11 @@ impl Leader {
         let decision = self.producers().map_or(Decision::Wait, |producers| producers.admit_oversized(header));
         match decision {
             // An earlier attempt may be waiting on an abandoned connection, and would then be stored.
-            Decision::Refuse(_) if self.wal().admission() == Admission::Wait || self.is_sealed() => {
+            Decision::Refuse(_)
+                if self.wal().admission() == Admission::Wait
+                    || self.is_sealed()
+                    || self.has_stopped_writes() =>
+            {
                 Decision::Hold(ResponseError::NotEnoughReplicas)
             }
             decision => decision,

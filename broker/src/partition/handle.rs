@@ -43,6 +43,13 @@ impl TopicPartition {
         leader.check_leadership().map(|()| leader)
     }
 
+    /// See [`Leader::commit_acknowledged`]. It also waits if the node is isolated, which may not last.
+    pub(crate) async fn commit_acknowledged(&self) {
+        if let Some(leader) = &self.leader {
+            leader.commit_acknowledged().await;
+        }
+    }
+
     /// Applies a committed DeleteRecords to reads, even if the object store cannot be trimmed now.
     pub(crate) fn hide_before(&self, start: u64) {
         self.leader.iter().for_each(|leader| leader.hide_before(start));

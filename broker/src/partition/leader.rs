@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use crate::errors;
 use crate::metrics::StoreWaits;
+use crate::partition::handover::HandoverState;
 use crate::partition::redirects::Redirects;
 use crate::partition::state::{LoadError, ReplicaState, Role};
 use crate::partition::{Deployment, ProducerStates, TierLink};
@@ -45,6 +46,9 @@ pub(crate) struct Leader {
     /// An append has ended.
     pub(super) ended: Notify,
     pub(super) redirects: Mutex<Redirects>,
+    pub(super) handover: Mutex<HandoverState>,
+    /// See [`ProducerStates::is_leaving`].
+    pub(super) is_leaving: Arc<AtomicBool>,
     published_at: OnceLock<Instant>,
     has_seed: AtomicBool,
 }
@@ -92,6 +96,8 @@ impl Leader {
             producers,
             ended,
             redirects,
+            handover: Mutex::default(),
+            is_leaving: states.is_leaving.clone(),
             published_at,
             has_seed,
         }

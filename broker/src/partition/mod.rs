@@ -16,6 +16,7 @@ mod deployment;
 mod epochs;
 mod follower;
 mod handle;
+mod handover;
 mod leader;
 mod offsets;
 mod offsets_records;

@@ -1,15 +1,19 @@
 //! ElectLeaders (KIP-460): preferred and unclean elections.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
-use thalweg_cluster::controller::Request;
+use thalweg_cluster::controller::{Handover, Request};
 use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::Node;
 
 use crate::refusal::{Refusal, outcome};
 use crate::requests::Call;
 use crate::requests::reassignments::{decide, find};
 use crate::security::{Operation, Resource};
+use crate::topology::handovers;
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
@@ -45,6 +49,9 @@ pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectL
         let internal = call.broker.topology.assignments(|key, _| key.topic < PartitionKey::INTERNAL_TOPICS);
         requests.extend(internal.into_iter().map(|(key, _)| Ok(elect(key))));
     }
+    if let Ok(node) = call.broker.topology.node() {
+        prepare_leaders(node, &mut requests).await;
+    }
     let mut outcomes = decide(call, requests).await.into_iter().map(|result| match result {
         Err(refusal) if is_preferred && refusal.error() == ResponseError::EligibleLeadersNotAvailable => {
             outcome::<()>(Err(Refusal::of(ResponseError::PreferredLeaderNotAvailable)))
@@ -66,4 +73,22 @@ pub(super) async fn answer(call: &Call, request: &ElectLeadersRequest) -> ElectL
     });
     let response = ElectLeadersResponse::default().with_replica_election_results(topics.collect());
     response.with_error_code(error.filter(|_| call.version >= 1).map_or(0, |error| error.code()))
+}
+
+/// Has the leaders that the elections replace commit their acknowledged records, and refuses the elections
+/// for which that has failed.
+async fn prepare_leaders(node: &Node, requests: &mut [Result<Request, Refusal>]) {
+    let handover_of = |request: &Request| Handover::of(&node.metadata().image, request);
+    let asked = Vec::from_iter(requests.iter().flatten().filter_map(handover_of));
+    let prepared = handovers::prepare(node, asked).await;
+    let prepared = BTreeMap::from_iter(prepared.into_iter().map(|handover| (handover.key, handover)));
+    for request in requests {
+        // The assignment may have changed during the wait.
+        let Some(handover) = request.as_ref().ok().and_then(handover_of) else { continue };
+        if prepared.get(&handover.key) != Some(&handover) {
+            let why =
+                "the followers or the object store lack records that the leader has acknowledged; retry";
+            *request = Err(Refusal::new(ResponseError::PreferredLeaderNotAvailable, why));
+        }
+    }
 }

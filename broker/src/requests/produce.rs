@@ -56,7 +56,7 @@ pub(crate) struct Producing {
     /// The batches that are over the request's `INLINE_BUDGET`.
     unvalidated: Vec<(Slot, Arc<Leader>, Bytes, Policy)>,
     /// Those that wait for their partition's producer state, for an earlier batch of their producer, for
-    /// room in the write buffer, or for their transaction's coordinator.
+    /// room in the write buffer, for a change of leader, or for their transaction's coordinator.
     waiting: Vec<(Slot, Arc<Leader>, Validated)>,
     submitted: Vec<Submitted>,
     acks: i16,
@@ -417,7 +417,12 @@ impl Producing {
             }
             ended = self.submitted.len();
             let offer = || self.offer(call, slot, &partition, &batch).then_some(());
-            let offered = call.alarm.until(deadline, Box::pin(partition.until_decided(offer))).await;
+            let offering = async {
+                // A node that is leaving never admits the batch.
+                let offered = call.broker.unless_stopping(partition.until_decided(offer)).await;
+                offered.unwrap_or(Err(ResponseError::NotLeaderOrFollower))
+            };
+            let offered = call.alarm.until(deadline, Box::pin(offering)).await;
             if let Err(error) = offered.unwrap_or(Err(ResponseError::RequestTimedOut)) {
                 self.response.fail(call, slot, error);
             }

@@ -2,6 +2,7 @@
 //! ask a [`Topology`], and so work alike on a single broker and in a cluster.
 
 mod cluster;
+pub(crate) mod handovers;
 mod listeners;
 mod operation;
 mod peer_request;

@@ -17,6 +17,8 @@ pub(crate) enum PeerRequest {
     LogStarts = 8,
     /// The receiver discards the replicas that it has set aside. The tag is the whole request and response.
     DiscardSetAside = 9,
+    /// A leader prepares a planned change of leader.
+    Handover = 10,
     /// One step of a cluster's backup.
     BackupStep = b'B',
 }
@@ -25,9 +27,18 @@ impl PeerRequest {
     /// None if the request starts with no known tag.
     pub(crate) fn of(request: &[u8]) -> Option<PeerRequest> {
         use PeerRequest::*;
-        [ProducerSnapshot, Report, ManifestCommit, StoreCheck, LogStarts, DiscardSetAside, BackupStep]
-            .into_iter()
-            .find(|kind| request.starts_with(&kind.tag()))
+        [
+            ProducerSnapshot,
+            Report,
+            ManifestCommit,
+            StoreCheck,
+            LogStarts,
+            DiscardSetAside,
+            Handover,
+            BackupStep,
+        ]
+        .into_iter()
+        .find(|kind| request.starts_with(&kind.tag()))
     }
 
     pub(crate) fn tag(self) -> [u8; 1] {
@@ -40,10 +51,19 @@ fn the_tags_are_stable() {
     use PeerRequest::*;
     let known = (0..=u8::MAX).filter_map(|tag| Some((tag, PeerRequest::of(&[tag, b'{'])?)));
     let (tags, kinds): (Vec<_>, Vec<_>) = known.unzip();
-    assert_eq!(tags, [0, 1, 2, 3, 8, 9, 66]);
+    assert_eq!(tags, [0, 1, 2, 3, 8, 9, 10, 66]);
     assert_eq!(
         kinds,
-        [ProducerSnapshot, Report, ManifestCommit, StoreCheck, LogStarts, DiscardSetAside, BackupStep]
+        [
+            ProducerSnapshot,
+            Report,
+            ManifestCommit,
+            StoreCheck,
+            LogStarts,
+            DiscardSetAside,
+            Handover,
+            BackupStep
+        ]
     );
     assert_eq!(PeerRequest::of(&[]), None);
 }

@@ -4,6 +4,7 @@
 //! stays. The rules here keep enough of them. They do not wait for a replica that stays and is out of sync:
 //! it may be on the next node to be emptied.
 
+use crate::controller::Request;
 use crate::image::{Assignment, Image, NodeId};
 
 fn is_live_member(image: &Image, assignment: &Assignment, node: NodeId) -> bool {
@@ -31,6 +32,18 @@ pub(crate) fn verifier(image: &Image, assignment: &Assignment) -> Option<NodeId>
     let deletes_copies = !assignment.is_external && target.len() < assignment.replicas.len();
     let is_due = deletes_copies && is_ready(image, assignment);
     target.iter().copied().find(|node| is_due && is_live_member(image, assignment, *node))
+}
+
+/// Whether completing the reassignment would replace a leader that can still take writes.
+pub(super) fn drops_live_leader(image: &Image, assignment: &Assignment) -> bool {
+    let Assignment { target: Some(target), leader: Some(leader), .. } = assignment else { return false };
+    !target.contains(leader) && is_live_member(image, assignment, *leader)
+}
+
+/// The requests that complete the reassignments of external partitions, which have no verifier to send them.
+pub(crate) fn of_external(image: &Image) -> impl Iterator<Item = Request> {
+    let ready = image.partitions.iter().filter(|(_, it)| it.is_external && is_ready(image, it));
+    ready.map(|(key, it)| Request::CompleteReassignment { key: *key, version: it.version })
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 pub(crate) mod completion;
 pub(crate) mod demotion;
+mod handover;
 mod internal;
 mod load;
 mod placement;
@@ -14,6 +15,7 @@ use std::collections::BTreeSet;
 
 use thalweg::LeaderEpoch;
 
+pub use crate::controller::handover::Handover;
 pub use crate::controller::internal::plan_internal_moves;
 use crate::controller::load::{Load, Totals};
 use crate::controller::placement::{Successors, place};
@@ -223,13 +225,16 @@ impl Controller {
         changes
     }
 
-    /// Completes a reassignment that is ready, and replaces a leader that can't lead.
+    /// Completes a reassignment that is ready and needs no preparation, and replaces a leader that can't
+    /// lead.
     fn settle(&self, assignment: &mut Assignment) {
         let is_alive = |node: &NodeId| self.image.is_alive(*node);
         if assignment.is_external {
             assignment.isr = assignment.replicas.iter().copied().filter(is_alive).collect();
         }
-        if completion::verifier(&self.image, assignment).is_none() {
+        if completion::verifier(&self.image, assignment).is_none()
+            && !completion::drops_live_leader(&self.image, assignment)
+        {
             self.complete_if_in_sync(assignment);
         }
         let can_lead = |node: &NodeId| assignment.isr.contains(node) && is_alive(node);
@@ -358,8 +363,10 @@ impl Controller {
         original.retain(|node| !assignment.adding.contains(node));
         let in_sync: Vec<_> = assignment.isr.iter().copied().filter(|node| original.contains(node)).collect();
         let deletes_full_copy = !assignment.is_external && in_sync.len() < assignment.isr.len();
-        if in_sync.len() < assignment.isr_len_min() || deletes_full_copy {
-            // The added replicas are needed until the original ones are in sync again, and one is verified.
+        let drops_leader = assignment.leader.is_some_and(|leader| !original.contains(&leader));
+        if in_sync.len() < assignment.isr_len_min() || deletes_full_copy || drops_leader {
+            // The added replicas are needed until the original ones are in sync again, one is verified, and
+            // the leader has handed over.
             return self.reassign(key, original);
         }
         (assignment.replicas, assignment.isr) = (original, in_sync);

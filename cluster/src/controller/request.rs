@@ -129,7 +129,8 @@ pub enum Request {
         /// Whether this completes an unclean election.
         is_unclean: bool,
     },
-    /// A replica that stays has read its whole log, so a reassignment may delete the others.
+    /// A replica that stays has read its whole log, so a reassignment may delete the others. For an external
+    /// partition, the controller makes this request itself if the leader has to [hand over](super::Handover).
     CompleteReassignment {
         /// The partition.
         key: PartitionKey,

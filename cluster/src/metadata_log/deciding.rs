@@ -2,6 +2,7 @@
 //! the result for the metadata log without waiting for them.
 
 use std::collections::BTreeMap;
+use std::task::Context;
 
 use bytes::Bytes;
 
@@ -11,6 +12,7 @@ use crate::messages::{Outcome, Proposal, Reply, Submission};
 use crate::metadata_log::Host;
 use crate::metadata_log::commands::{self, Executed, LastWrites, Seen};
 use crate::metadata_log::group_commit::GroupCommit;
+use crate::metadata_log::handovers::Handovers;
 use crate::records::{self, Metadata, Record};
 use crate::replication::Leadership;
 
@@ -24,6 +26,7 @@ pub(super) struct Deciding {
     controller: Controller,
     pub values: BTreeMap<String, Bytes>,
     last_writes: LastWrites,
+    handovers: Handovers,
     batch_bytes_max: usize,
 }
 
@@ -37,6 +40,7 @@ impl Deciding {
             controller: Controller::new(image),
             values,
             last_writes: LastWrites::new(end),
+            handovers: Handovers::default(),
             batch_bytes_max,
         }
     }
@@ -45,8 +49,22 @@ impl Deciding {
         self.controller.image()
     }
 
-    /// Decides, and queues the records. A reply with an [`Outcome`] must wait for their commit.
-    pub(super) fn decide(&mut self, proposal: Proposal) -> Reply {
+    /// Decides, and queues the records. A reply with an [`Outcome`] must wait for their commit. Planned
+    /// changes of leader are decided later, and the outcome leaves them out.
+    pub(super) fn decide(&mut self, mut proposal: Proposal, host: &dyn Host) -> Reply {
+        proposal.requests = self.handovers.hold_back(proposal.requests, self.controller.image(), host);
+        self.decide_now(proposal)
+    }
+
+    /// Decides the planned changes of leader that are prepared.
+    pub(super) fn poll_handovers(&mut self, context: &mut Context<'_>) {
+        let requests = self.handovers.poll(context, self.controller.image());
+        if !requests.is_empty() {
+            self.decide_now(Proposal::of_requests(requests));
+        }
+    }
+
+    fn decide_now(&mut self, proposal: Proposal) -> Reply {
         if let Err(reason) = self.check_size(&proposal) {
             return Reply::Refused(reason);
         }

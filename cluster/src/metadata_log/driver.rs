@@ -157,7 +157,7 @@ impl Driver {
             }
             Event::QuorumChanged => self.follow_quorum()?,
             Event::Records(records, end) => self.apply(&records, end)?,
-            Event::Propose(proposal, reply) => self.decide(|it, _| it.decide(proposal), Some(reply)),
+            Event::Propose(proposal, reply) => self.decide(|it, host| it.decide(proposal, host), Some(reply)),
             Event::Execute(submission, reply) => {
                 self.decide(|it, host| it.execute(&submission, host), Some(reply))
             }
@@ -169,7 +169,7 @@ impl Driver {
                 Role::Controller(deciding) => {
                     duties::of_controller(&self.shared.health, deciding, self.controls_since, count)
                         .into_iter()
-                        .for_each(|proposal| self.decide(|it, _| it.decide(proposal), None));
+                        .for_each(|proposal| self.decide(|it, host| it.decide(proposal, host), None));
                 }
                 _ => {}
             },
@@ -255,10 +255,11 @@ impl Driver {
             let end = written.ok().and_then(|it| Some(it.first()?.end));
             self.role = end.map_or(Role::Failed, |end| Role::CatchingUp(leadership.clone(), end));
         }
-        if let Role::Controller(deciding) = &mut self.role
-            && deciding.commits.poll_failure(context).is_ready()
-        {
-            self.role = Role::Failed;
+        if let Role::Controller(deciding) = &mut self.role {
+            deciding.poll_handovers(context);
+            if deciding.commits.poll_failure(context).is_ready() {
+                self.role = Role::Failed;
+            }
         }
         if let Role::CatchingUp(leadership, barrier) = &self.role
             && self.local.applied.end() >= *barrier

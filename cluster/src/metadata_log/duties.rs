@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::controller::{Request, demotion, plan_internal_moves};
+use crate::controller::{Request, completion, demotion, plan_internal_moves};
 use crate::health::{Health, Liveness};
 use crate::ids::FEATURE_LEVEL_MIN;
 use crate::image::{Image, NodeId};
@@ -56,6 +56,9 @@ pub(super) fn of_controller(
     }
     if requests.is_empty() && tick.is_multiple_of(PREFER_EVERY_TICKS) && health.local.config.prefer_leaders {
         requests.extend(preferred(health, image));
+    }
+    if tick.is_multiple_of(5) {
+        requests.extend(completion::of_external(image));
     }
     let proposals = [Proposal::of_requests(requests), Proposal::of_records(records)];
     proposals.into_iter().filter(|it| !it.requests.is_empty() || !it.records.is_empty()).collect()

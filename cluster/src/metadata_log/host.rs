@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
+use crate::controller::Handover;
 use crate::image::{Image, PartitionKey};
 use crate::messages::Proposal;
 use crate::records::Record;
@@ -27,6 +29,10 @@ pub trait Host: Replicas {
     ) -> Option<(Proposal, String)> {
         None
     }
+
+    /// On the controller, has the leaders stop their writes and commit those that they have acknowledged. It
+    /// resolves to the handovers that are prepared, within a bounded time.
+    fn prepare_handovers(&self, handovers: Vec<Handover>) -> BoxFuture<'static, Vec<Handover>>;
 
     /// The node has applied its own registration, so its metadata is no older than its start.
     fn registered(&self);

@@ -8,6 +8,7 @@
 //! | `shards`, `runner` | The tasks that replicate all other partitions; the I/O of a replicator. |
 //! | `commands` | Sends the program's commands to the controller, to be executed at most once. |
 //! | `deciding`, `group_commit` | The controller's side of a change. |
+//! | `handovers` | Holds back a planned change of leader until the leader is prepared. |
 //! | `duties`, `regrowth` | The changes that the controller makes by itself. |
 
 mod commands;
@@ -15,6 +16,7 @@ mod deciding;
 mod driver;
 mod duties;
 mod group_commit;
+mod handovers;
 mod host;
 mod regrowth;
 mod runner;

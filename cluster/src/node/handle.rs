@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::calls;
 use crate::config::ClusterConfig;
-use crate::error::{ChangeError, NodeError};
+use crate::error::{ChangeError, NodeError, RequestError};
 use crate::health::{Health, Liveness, Monitor};
 use crate::ids::Member;
 use crate::image::{Assignment, NodeId, PartitionKey};
@@ -193,10 +193,18 @@ impl Node {
     /// Sends a request of less than 16 MiB to the program on a node. It has no timeout. Without a response,
     /// the request may still take effect, also much later.
     pub async fn request(&self, node: NodeId, request: Bytes) -> Option<Bytes> {
-        if let Reply::Host(response) = self.call(node, Call::Host(request)).await {
-            Some(response)
-        } else {
-            None
+        self.try_request(node, request).await.ok()
+    }
+
+    /// As [`request`](Self::request), with the reason for a missing response.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn try_request(&self, node: NodeId, request: Bytes) -> Result<Bytes, RequestError> {
+        match self.call(node, Call::Host(request)).await {
+            Reply::Host(response) => Ok(response),
+            Reply::Unavailable => Err(RequestError::Declined),
+            _ => Err(RequestError::Lost),
         }
     }
 

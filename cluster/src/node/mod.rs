@@ -13,7 +13,7 @@ pub use handle::Node;
 pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
 
-pub use crate::error::{ChangeError, NodeError};
+pub use crate::error::{ChangeError, NodeError, RequestError};
 pub use crate::health::LINK_DEMOTION_TIME_MAX;
 pub use crate::health::Monitor;
 pub use crate::ids::{METADATA, METADATA_NAME, Member};

@@ -1,8 +1,8 @@
 //! The producer states of all replicas of a broker, and the task that loads, stores and bounds them.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(crate) struct ProducerStates {
     pub tier: TierLink,
     /// Shared by the leaders of all hybrid and diskless partitions.
     pub store_waits: Arc<StoreWaits>,
+    /// Whether the node is handing over for a shutdown. It stops the writes of all leaders, also of new ones.
+    pub is_leaving: Arc<AtomicBool>,
     pub(in crate::partition) clock: Clock,
     pub room: Room,
     /// The producers that could not make room, as of the last search.
@@ -74,6 +76,7 @@ impl ProducerStates {
             snapshots,
             tier,
             store_waits,
+            is_leaving: Arc::default(),
             clock: log.clock(),
             room,
             active,

@@ -20,6 +20,7 @@ mod fetch_sessions;
 mod follower_reads;
 mod full_disks;
 mod half_dead;
+mod handovers;
 mod held_retention;
 mod issuer_keys;
 mod kafka_tools;

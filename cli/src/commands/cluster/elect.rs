@@ -138,7 +138,7 @@ async fn elect(
             let error = ResponseError::try_from_code(result.error_code).map(|code| match code {
                 ResponseError::EligibleLeadersNotAvailable => "none of its replicas is running".to_owned(),
                 ResponseError::PreferredLeaderNotAvailable => {
-                    "its preferred replica is not in sync".to_owned()
+                    "its preferred replica is not in sync, or its leader cannot commit its records".to_owned()
                 }
                 code if leaves_change_open(code) => format!("a leader may have been elected ({code})"),
                 code => result.error_message.as_ref().map_or(code.to_string(), ToString::to_string),
