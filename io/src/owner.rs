@@ -5,7 +5,7 @@
 
 use std::os::fd::BorrowedFd;
 
-use rustix::fs::{AtFlags, Gid, Uid};
+use rustix::fs::{AtFlags, Gid, Stat, Uid};
 
 use crate::lock::LOCK_FILE;
 
@@ -21,8 +21,13 @@ impl Owner {
             return None;
         }
         let lock = rustix::fs::statat(root, LOCK_FILE, AtFlags::SYMLINK_NOFOLLOW);
-        let stat = lock.or_else(|_| rustix::fs::fstat(root)).ok()?;
-        (stat.st_uid != 0).then(|| Owner(Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)))
+        Owner::of_file(&lock.or_else(|_| rustix::fs::fstat(root)).ok()?)
+    }
+
+    /// The owner of a file or directory, if this process is root and the owner is not.
+    pub(crate) fn of_file(stat: &Stat) -> Option<Owner> {
+        let is_other_user = stat.st_uid != 0 && rustix::process::geteuid().is_root();
+        is_other_user.then(|| Owner(Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)))
     }
 
     /// Changes the owner of a file or directory. Use it only on one that this process has just created: an

@@ -153,6 +153,16 @@ pub(crate) fn dir_path(path: &Path) -> io::Result<CString> {
 /// # Errors
 /// An I/O error, such as a lack of permission or a path component that is not a directory.
 pub(crate) fn create_root(root: &Path) -> io::Result<()> {
+    create_missing(root, give_to_owner_of_parent)
+}
+
+/// As [`create_root`], but the directories belong to this process wherever they are. A backup needs that: the
+/// owner of its parent directory may have no right to read the log.
+pub(crate) fn create_own_root(root: &Path) -> io::Result<()> {
+    create_missing(root, |_| Ok(()))
+}
+
+fn create_missing(root: &Path, on_created: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     reserve_stdio();
     let mut missing: Vec<&Path> = root.ancestors().take_while(|dir| !above(dir).is_dir()).collect();
     if missing.is_empty() {
@@ -160,7 +170,7 @@ pub(crate) fn create_root(root: &Path) -> io::Result<()> {
     }
     while let Some(dir) = missing.pop() {
         match rustix::fs::mkdir(dir, DIR_MODE) {
-            Ok(()) => give_to_owner_of_parent(dir)?,
+            Ok(()) => on_created(dir)?,
             Err(Errno::EXIST) if dir.is_dir() => {}
             Err(errno) => return Err(errno.into()),
         }
@@ -180,13 +190,19 @@ fn give_to_owner_of_parent(created: &Path) -> io::Result<()> {
     let Some(name) = created.file_name() else { return Ok(()) };
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let parent = rustix::fs::open(parent(created), flags | OFlags::PATH, Mode::empty())?;
-    // In a directory such as `/tmp`, any user could claim it by creating the file `LOCK`.
-    if Mode::from_raw_mode(rustix::fs::fstat(&parent)?.st_mode).contains(Mode::SVTX) {
-        return Ok(());
+    let found = rustix::fs::fstat(&parent)?;
+    // A directory such as `/tmp` is for all users, whoever owns it.
+    let is_shared = Mode::from_raw_mode(found.st_mode).contains(Mode::SVTX);
+    let Some(owner) = Owner::of_file(&found).filter(|_| !is_shared) else { return Ok(()) };
+    let folder = rustix::fs::openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?;
+    // The parent's owner may have renamed another of root's directories to this name meanwhile.
+    for entry in rustix::fs::Dir::read_from(&folder)? {
+        let entry = entry?;
+        if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
+            return Ok(());
+        }
     }
-    if let Some(owner) = Owner::of(parent.as_fd()) {
-        owner.give(rustix::fs::openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?.as_fd());
-    }
+    owner.give(folder.as_fd());
     Ok(())
 }
 
@@ -348,6 +364,8 @@ mod tests {
         create_root(&dir.path().join("a/b")).unwrap();
         crate::locked_file::LockedFile::open(&dir.path().join("a/b"), "file", 0).unwrap();
         assert_eq!(["a", "a/b", "a/b/file"].map(uid), [uid("."); 3]);
+        create_own_root(&dir.path().join("backup")).unwrap();
+        assert_eq!(uid("backup"), own);
         std::fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
         create_root(&dir.path().join("own")).unwrap();
         assert_eq!(uid("own"), own);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::backend::Backend;
 use crate::boot::device_of;
-use crate::real_files::create_root;
+use crate::real_files::create_own_root;
 
 /// Directory operations that shards do not need. Each blocks, and is durable after
 /// [`Op::SyncDir`](crate::Op::SyncDir).
@@ -43,7 +43,7 @@ pub fn resolve(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
     };
     let invalid = |reason| io::Error::new(ErrorKind::InvalidInput, reason);
     let (parent, name) = path.parent().zip(path.file_name()).ok_or_else(|| invalid("it ends in no name"))?;
-    create_root(parent)?;
+    create_own_root(parent)?;
     if path.exists() && !path.is_dir() {
         return Err(invalid("it is not a directory"));
     }
@@ -61,7 +61,7 @@ pub fn create_like(path: &Path, model: &Path) -> io::Result<()> {
     if path.is_symlink() {
         return Err(io::Error::new(ErrorKind::AlreadyExists, "it is a symbolic link"));
     }
-    create_root(path)?;
+    create_own_root(path)?;
     match fs::metadata(model).map(|model| model.permissions()) {
         Ok(wanted) if wanted != fs::metadata(path)?.permissions() => fs::set_permissions(path, wanted),
         _ => Ok(()),

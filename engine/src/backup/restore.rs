@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use thalweg_io::lock::{LOCK_FILE, LockError};
-use thalweg_io::staging::{self, StagingBackend};
-use thalweg_io::{BLOCK, DirLock, OpenMode, small_file};
+use thalweg_io::staging::StagingBackend;
+use thalweg_io::{BLOCK, DirLock, OpenMode, boot, small_file};
 
 use crate::backup::copy::Copier;
 use crate::backup::marker::{MARKER_NAME, Marker};
@@ -124,7 +124,7 @@ pub fn restore_with_progress(
     }
     let _backup_lock = DirLock::acquire_shared(backup, Duration::ZERO)?;
     if !small_file::exists(&absolute, ".") {
-        staging::create_like(&absolute, &absolute).map_err(io)?;
+        boot::create_data_dir(&absolute).map_err(io)?;
     }
     let (source, target) = (open_tree(backup).map_err(failed)?, open_tree(data_dir).map_err(failed)?);
     // Locking creates a file, so first check that the directory holds no other data.
