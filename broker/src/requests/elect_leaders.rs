@@ -6,7 +6,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 use thalweg_cluster::controller::{Handover, Request};
-use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::image::{Assignment, PartitionKey};
 use thalweg_cluster::node::Node;
 
 use crate::refusal::{Refusal, outcome};
@@ -82,13 +82,19 @@ async fn prepare_leaders(node: &Node, requests: &mut [Result<Request, Refusal>])
     let asked = Vec::from_iter(requests.iter().flatten().filter_map(handover_of));
     let prepared = handovers::prepare(node, asked).await;
     let prepared = BTreeMap::from_iter(prepared.into_iter().map(|handover| (handover.key, handover)));
+    let image = &node.metadata().image;
     for request in requests {
-        // The assignment may have changed during the wait.
-        let Some(handover) = request.as_ref().ok().and_then(handover_of) else { continue };
-        if prepared.get(&handover.key) != Some(&handover) {
-            let why =
-                "the followers or the object store lack records that the leader has acknowledged; retry";
-            *request = Err(Refusal::new(ResponseError::PreferredLeaderNotAvailable, why));
+        let Ok(Request::ElectPreferred(key)) = *request else { continue };
+        let keeps_leader = |it: &Assignment| it.leader.is_none_or(|leader| leader == it.replicas[0]);
+        if key.topic < PartitionKey::INTERNAL_TOPICS || image.partitions.get(&key).is_none_or(keeps_leader) {
+            continue;
         }
+        // The assignment may have changed during the wait, and the controller may have a later one.
+        let why = match Handover::of(image, &Request::ElectPreferred(key)) {
+            Some(handover) if prepared.get(&key) == Some(&handover) => continue,
+            Some(_) => "the followers or the object store lack records that the leader has acknowledged",
+            None => "the preferred replica is not in sync",
+        };
+        *request = Err(Refusal::new(ResponseError::PreferredLeaderNotAvailable, why));
     }
 }

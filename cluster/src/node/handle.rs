@@ -201,6 +201,9 @@ impl Node {
     /// # Errors
     /// [`RequestError`].
     pub async fn try_request(&self, node: NodeId, request: Bytes) -> Result<Bytes, RequestError> {
+        if node != self.id() && self.0.health.peers.link(node).is_none() {
+            return Err(RequestError::Lost);
+        }
         match self.call(node, Call::Host(request)).await {
             Reply::Host(response) => Ok(response),
             Reply::Unavailable => Err(RequestError::Declined),
