@@ -56,8 +56,8 @@ bugs! {
     ProofTooEarly,
     /// A part of an atomic append is announced as durable before the shard's earlier groups are decided.
     PartAnnouncedEarly,
-    /// A group takes parts of two cross-shard atomic appends.
-    PartsShareGroup,
+    /// A shard approves its part of an atomic append that was queued after a lost append.
+    VoteIgnoresLoss,
     /// A part of an atomic append is published before the other parts are durable.
     JointPublishedUndecided,
     /// A part of an atomic append does not record which shards hold the other parts.

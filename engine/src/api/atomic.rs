@@ -9,9 +9,9 @@ use thalweg_io::mutex::lock;
 use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
-use crate::append::admit::{all_keyed, check_shape};
-use crate::append::oversized::{exceeds_short_file, request_bytes_max};
-use crate::ids::{Offset, PartitionId, ShardId};
+use crate::append::admit::check_shape;
+use crate::append::oversized::request_bytes_max;
+use crate::ids::{Offset, ShardId};
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicAppend, AtomicPart, AtomicRequest};
 use crate::mailbox::burst::burst_blocking;
@@ -21,7 +21,7 @@ use crate::mailbox::gate::Passage;
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
-use crate::mailbox::{Mailbox, Request, Waiting};
+use crate::mailbox::{Request, Waiting};
 use crate::record::Batch;
 
 /// One shard's batches of an atomic append.
@@ -35,19 +35,13 @@ struct ShardParts {
 /// The parts of an atomic append that found their queues full.
 pub(super) type Sent = Result<Vec<Arc<Waiting>>, AppendError>;
 
-/// Whether the partitions of an atomic append were just found to exist. If not, the shards vote.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Names {
-    Checked,
-    Unchecked,
-}
-
 impl Log {
     /// Appends to several partitions atomically: all batches are stored or none, even after a crash.
     ///
-    /// Across shards, this costs each shard a commit group, and delays its later appends until the slowest
-    /// shard has it on disk. If one of the shards has stopped or is out of space, the append is refused at
-    /// once and takes no offset; the others continue. Each shard's batches must fit into one WAL file.
+    /// Across shards, each shard waits until the append is first in the others' queues, spends a commit group
+    /// on it, and delays its later appends until the slowest shard has it on disk. If one of the shards has
+    /// stopped or is out of space, the append is refused and takes no offset; the others continue. Each
+    /// shard's batches must fit into one WAL file.
     pub fn append_atomic(&self, batches: Vec<(Partition, Batch)>) -> Ticket<AtomicAppendResult> {
         self.append_atomic_if(batches.into_iter().map(|(partition, batch)| (partition, None, batch)))
     }
@@ -55,8 +49,6 @@ impl Log {
     /// As [`append_atomic`](Self::append_atomic), but only if each batch with an expected offset gets it.
     /// Otherwise nothing is stored, and the error is [`AppendError::UnexpectedOffset`], which waits as that
     /// of [`at`](crate::PreparedAppend::at) does.
-    ///
-    /// Across shards, each shard also waits until this append is first in the others' queues.
     pub fn append_atomic_if(
         &self,
         batches: impl IntoIterator<Item = (Partition, Option<Offset>, Batch)>,
@@ -88,10 +80,7 @@ impl Log {
                 .check_shapes(&request.parts)
                 .and_then(|()| self.check_fences(&destinations).map(drop))
                 .and_then(|()| guest.send_atomic(request, &mailbox)),
-            None => match self.find_deleted(&partitions) {
-                Some(gone) => Err(AppendError::NoSuchPartition(gone)),
-                None => self.submit_atomic(request, Names::Checked),
-            },
+            None => self.submit_atomic(request),
         };
         match sent {
             Ok(waiting) => Ticket::sent_in_parts(&mailbox, slot, waiting),
@@ -101,9 +90,9 @@ impl Log {
 
     /// Sends an atomic append to this process's shards. One that waits for uploads is checked and numbered
     /// when it is released.
-    pub(super) fn submit_atomic(&self, request: AtomicRequest, names: Names) -> Sent {
+    pub(super) fn submit_atomic(&self, request: AtomicRequest) -> Sent {
         let first = &self.link(request.parts[0].partition).mailbox;
-        let Some(gate) = first.active_gate() else { return self.check_and_send(request, names) };
+        let Some(gate) = first.active_gate() else { return self.check_and_send(request) };
         request.destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
         let partitions = request.parts.iter().map(|part| part.partition);
         first.check_held(partitions.clone())?;
@@ -114,7 +103,7 @@ impl Log {
     }
 
     /// Sends an atomic append whose caller has its ticket already, so that a refusal goes to that.
-    pub(super) fn submit_late(&self, request: AtomicRequest, submit: fn(&Log, AtomicRequest, Names) -> Sent) {
+    pub(super) fn submit_late(&self, request: AtomicRequest, submit: fn(&Log, AtomicRequest) -> Sent) {
         let (slot, destinations) = (request.slot.clone(), request.destinations.clone());
         let guest = request.place.clone().map(|place| {
             (
@@ -122,7 +111,7 @@ impl Log {
                 Vec::from_iter(request.parts.iter().map(|part| self.link(part.partition).mailbox.shard())),
             )
         });
-        if let Err(error) = submit(self, request, Names::Unchecked) {
+        if let Err(error) = submit(self, request) {
             guest.inspect(|(place, shards)| shards.iter().for_each(|shard| place.refuse(*shard)));
             slot.track(Refusal::by_shard(&error, &destinations));
             slot.fill(Err(error));
@@ -135,7 +124,7 @@ impl Log {
         destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition)).map(|()| order)
     }
 
-    fn check_and_send(&self, request: AtomicRequest, names: Names) -> Sent {
+    fn check_and_send(&self, request: AtomicRequest) -> Sent {
         let AtomicRequest { parts, destinations, place, slot } = request;
         let by_shard = self.split_by_shard(parts)?;
         let _one_order = self.check_fences(&destinations)?;
@@ -144,7 +133,7 @@ impl Log {
             mailbox.appenders.check(id)?;
             mailbox.active_gate().map_or(Ok(()), |gate| gate.check(id))?;
         }
-        self.send_atomic(&destinations, place, by_shard, names, slot)
+        self.send_atomic(&destinations, place, by_shard, slot)
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -197,7 +186,7 @@ impl Log {
         Ok(by_shard)
     }
 
-    /// Extending a WAL file can fail, but a shard can't refuse its part once another may have stored one.
+    /// Bounds the space that a shard reserves for its part while the other shards wait for its vote.
     fn check_fits_file(&self, parts: &[Part]) -> Result<(), AppendError> {
         let limit = request_bytes_max(self.inner.wal_file_bytes).saturating_sub(ATOMIC_OVERHEAD);
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
@@ -208,25 +197,12 @@ impl Log {
         Ok(())
     }
 
-    /// Finds a deleted partition in a cross-shard append. This must be checked before sending, because no
-    /// shard can refuse its part once the first is sent.
-    fn find_deleted(&self, partitions: &[Partition]) -> Option<PartitionId> {
-        let known = |partition: &Partition| {
-            let found = self.inner.directory.find(&partition.name);
-            found.is_some_and(|(_, id)| id == partition.id)
-        };
-        let spans =
-            partitions.windows(2).any(|pair| pair[0].link.mailbox.shard() != pair[1].link.mailbox.shard());
-        partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
-    }
-
     /// The caller holds `atomic_order`, so that atomic appends have the same order on every shard.
     fn send_atomic(
         &self,
         destinations: &[Destination],
         place: Option<Place>,
         by_shard: Vec<ShardParts>,
-        names: Names,
         slot: Arc<Slot<AtomicAppendResult>>,
     ) -> Sent {
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
@@ -237,38 +213,9 @@ impl Log {
         }
         mailboxes.iter().try_for_each(|mailbox| mailbox.check_backlog())?;
         let spans = by_shard.len() > 1;
-        // A part stored on one shard would block that shard's later appends until the full shard has space.
-        if let Some(error) = mailboxes.iter().filter(|_| spans).find_map(|mailbox| mailbox.full()) {
-            return Err(error);
-        }
         let transaction = if spans { self.inner.next_atomic.fetch_add(1, Ordering::Relaxed) } else { 0 };
-        let may_refuse = |(each, mailbox): (&ShardParts, &Arc<Mailbox>)| {
-            let may_need_keys = mailbox.may_need_keys.load(Ordering::Relaxed);
-            mailbox.not_owner().is_some()
-                || each
-                    .parts
-                    .iter()
-                    .any(|part| part.expected.is_some() || may_need_keys && !all_keyed(part, false))
-        };
-        let is_large = |each: &ShardParts| {
-            let bytes = each.parts.iter().map(|part| part.bytes_max).sum::<u64>() + ATOMIC_OVERHEAD;
-            exceeds_short_file(bytes, self.inner.wal_file_bytes)
-        };
-        let is_refusable = spans
-            && (names == Names::Unchecked
-                || by_shard.iter().zip(&mailboxes).any(may_refuse)
-                || by_shard.iter().any(is_large));
-        let mut refusable = lock(&self.inner.refusable);
-        // If an earlier append is refused and lost, this one must be refused too.
-        let has_fences = || self.links().iter().any(|link| link.mailbox.losses().has_fences());
-        let needs_votes = is_refusable || (spans && (refusable.strong_count() > 0 || has_fences()));
         let batches = by_shard.iter().map(|each| each.parts.len()).sum();
-        let atomic =
-            AtomicAppend::new(transaction, mailboxes, batches, destinations.to_vec(), needs_votes, slot);
-        if is_refusable && place.is_none() {
-            *refusable = Arc::downgrade(&atomic);
-        }
-        drop(refusable);
+        let atomic = AtomicAppend::new(transaction, mailboxes, batches, destinations.to_vec(), slot);
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();

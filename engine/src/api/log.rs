@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use thalweg_io::fork::ProcessLocal;
@@ -26,7 +26,6 @@ use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, 
 use crate::files::store_record::STORE_NAME;
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
-use crate::mailbox::atomic::AtomicAppend;
 use crate::mailbox::closing::Phase;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
@@ -80,8 +79,6 @@ pub(super) struct Inner {
     /// Ensures that atomic appends reach every mailbox in the same order, which recovery relies on.
     pub atomic_order: Arc<Mutex<()>>,
     pub next_atomic: AtomicU64,
-    /// The last cross-shard append that a shard may refuse for a cause of its own.
-    pub refusable: Mutex<Weak<AtomicAppend>>,
     pub backups: OnceLock<Arc<BackupSource>>,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
@@ -129,7 +126,6 @@ impl Log {
             cores: OnceLock::new(),
             in_memory: OnceLock::new(),
             skips_default_tiering: OnceLock::new(),
-            refusable: Mutex::default(),
             is_shared: OnceLock::new(),
             guest: OnceLock::new(),
         };

@@ -20,11 +20,7 @@ pub(crate) fn take_append(
     let AppendRequest { parts, ack, reply, budget, .. } = request;
     let mut places = AppendedParts::new();
     for part in parts {
-        let Some((at, framing)) = assign(partitions, &part) else {
-            // The partition was deleted meanwhile, so its part of the atomic append is dropped too.
-            places.push(Appended { base_offset: Offset(0), count: 0 });
-            continue;
-        };
+        let (at, framing) = assign(partitions, &part);
         formed.records += u64::from(at.count);
         places.push(at);
         assigned.push(Assigned { part, at, framing, arrival: assigned.len() as u32 });
@@ -51,9 +47,9 @@ pub(crate) fn take_append(
     }
 }
 
-/// Assigns `part` the next offsets of its partition. Returns `None` if the partition has been deleted.
-fn assign(partitions: &mut Partitions, part: &Part) -> Option<(Appended, Framing)> {
-    let partition = partitions.get_mut(part.partition).filter(|partition| !partition.deleting)?;
+/// Assigns `part` the next offsets of its partition.
+fn assign(partitions: &mut Partitions, part: &Part) -> (Appended, Framing) {
+    let partition = partitions.get_mut(part.partition).expect("an admitted append has its partitions");
     let count = part.batch.count();
     let base_offset: Offset = partition.log_end;
     partition.log_end = base_offset.plus(u64::from(count));
@@ -61,5 +57,5 @@ fn assign(partitions: &mut Partitions, part: &Part) -> Option<(Appended, Framing
     // A replica can be truncated between any two appends.
     let framing =
         partition.replica.as_ref().map_or(Framing::Shared, |replica| Framing::Own(replica.epochs.last()));
-    Some((Appended { base_offset, count }, framing))
+    (Appended { base_offset, count }, framing)
 }

@@ -70,6 +70,11 @@ impl Committer {
         let now_ms = self.core.reactor.wall_ms();
         let core = self.core.clone();
         let mut state = core.state_mut();
+        if state.arrivals.front().is_some_and(|first| first.arrival.is_approved_part()) {
+            // Its vote has reserved the WAL, and it can't be refused any more.
+            let has_cache = self.pipeline.reserve_cache(&mut state, first, waiting);
+            return if has_cache { Capacity::Reserved } else { Capacity::Pending };
+        }
         let is_oversized =
             !fits_wal(&state, first, reserve) && first > request_bytes_max(state.wal.empty_bytes());
         if !fits_wal(&state, if is_oversized { 0 } else { first }, reserve) {

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use thalweg_io::{Nanos, SharedFile};
 
@@ -91,7 +90,6 @@ impl Committer {
     pub(crate) fn new(core: Rc<Core>, proof: Proof) -> Committer {
         let handover = Arc::new(Handover::<Loan>::default());
         core.mailbox.callers.commit.get_or_init(|| handover.clone());
-        core.mailbox.may_need_keys.store(core.state().partitions.has_compacted(), Ordering::Relaxed);
         Committer {
             in_flight: VecDeque::new(),
             durable: VecDeque::new(),

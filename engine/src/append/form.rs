@@ -10,7 +10,6 @@ use crate::append::replica::{admit_write, take_write};
 use crate::mailbox::refusal::ErrorReply;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::write::ReplicaError;
-use crate::planted::{Planted, planted};
 use crate::read::wait::resolve_latest;
 use crate::state::State;
 
@@ -52,16 +51,15 @@ impl Pipeline {
     ) {
         let (mut refused_budget, mut is_first) = (0, true);
         while let Some(queued) = state.arrivals.front() {
-            let (bytes, is_atomic) = (queued.arrival.bytes_max(), queued.arrival.is_atomic());
-            // If recovery truncated this group for one atomic append, it would also drop a second one.
-            let second = is_atomic && formed.spans_shards() && !planted(Planted::PartsShareGroup);
+            let bytes = queued.arrival.bytes_max();
             let room = self.group_capacity(state, self.reserve_after(state, &queued.arrival));
-            let is_fenced = || is_atomic && self.loss_before(&queued.arrival).is_some();
             let is_reserved = is_first && bytes_max.is_none();
             let is_full = formed.bytes_max + bytes > room.min(bytes_max.unwrap_or(u64::MAX));
-            if second || (!is_reserved && (is_fenced() || is_full)) || !is_ready(state) {
+            if (!is_reserved && is_full) || !is_ready(state) {
                 break;
             }
+            // If recovery truncated a group for one atomic append, it would also drop a second one.
+            assert!(is_first || !queued.arrival.is_atomic(), "a vote makes a part the first of its group");
             let Some(queued) = state.arrivals.pop_front() else { break };
             state.arrival_bytes -= bytes;
             is_first = false;

@@ -72,11 +72,6 @@ impl Formed {
         self.acks.len() + self.atomics.len() + self.writes.len()
     }
 
-    /// Whether the group has a part of a cross-shard atomic append.
-    pub(crate) fn spans_shards(&self) -> bool {
-        self.atomics.iter().any(|(part, _)| part.atomic.spans_shards())
-    }
-
     /// Tells the other shards, once, that the group's part of an atomic append is durable.
     pub(crate) fn announce(&mut self) {
         if !std::mem::replace(&mut self.announced, true) {

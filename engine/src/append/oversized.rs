@@ -19,7 +19,6 @@ use crate::maintain::space::{headroom_bytes, reserve_bytes};
 use crate::manifest::is_full;
 use crate::planted::{Planted, planted};
 use crate::state::{Core, State};
-use crate::wal::growth::first_bytes;
 
 /// The result of a task that the commit pipeline waits for.
 pub(super) type Awaited<T> = Option<Arc<Slot<T>>>;
@@ -34,11 +33,6 @@ fn poll<T>(awaited: &mut Awaited<T>) -> Option<Poll<T>> {
 /// The largest request that an empty WAL file holds without an extension.
 pub(crate) fn request_bytes_max(file_bytes: u64) -> u64 {
     file_bytes.saturating_sub(GROUP_OVERHEAD + 2 * BLOCK as u64 + CONTROL_RESERVE)
-}
-
-/// Whether a request of `bytes` may need an extension only because the WAL's files are short.
-pub(crate) fn exceeds_short_file(bytes: u64, file_bytes: u64) -> bool {
-    bytes > request_bytes_max(first_bytes(file_bytes))
 }
 
 /// Reserves the space first, because a commit that finds the disk full stops the shard.

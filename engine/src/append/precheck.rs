@@ -39,7 +39,7 @@ pub(super) enum Need {
     Page(PartitionId, RunRef),
     /// Only the segment knows whether a batch starts at this offset.
     Boundary(PartitionId, Offset),
-    /// Every shard of an atomic append has to approve its expected offsets.
+    /// Every shard of an atomic append has to approve its part.
     Votes,
 }
 

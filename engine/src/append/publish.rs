@@ -138,11 +138,6 @@ impl Committer {
         self.pipeline.show(&mut core.state_mut(), &mut formed);
         self.publish_truncations(&formed);
         for index in 0..formed.controls.len() {
-            if let Control::Create { config, .. } | Control::Configure { config, .. } =
-                &formed.controls[index].0
-            {
-                core.mailbox.may_need_keys.fetch_or(config.compact, Ordering::Relaxed);
-            }
             self.publish_control(index, &mut formed);
         }
         self.pipeline.acknowledge(&mut core.state_mut(), &mut formed);

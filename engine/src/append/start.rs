@@ -50,12 +50,13 @@ impl Committer {
         if let Some(has_ended) = self.await_extension() {
             return has_ended;
         }
-        if core.state().roll_wanted && self.in_flight.is_empty() && self.durable.is_empty() {
+        let is_idle = self.in_flight.is_empty() && self.durable.is_empty();
+        if core.state().roll_wanted && is_idle && !self.has_promised_space() {
             self.roll_by_age();
         }
         let Some(oldest) = oldest else {
             if self.admission == Admission::Rejecting && core.state().capacity_error().is_none() {
-                self.set_full(None);
+                self.admission = Admission::Accepting;
             }
             return self.mark_if_idle();
         };
@@ -86,7 +87,7 @@ impl Committer {
         if !has_looked {
             self.take_appended();
         }
-        self.reserve_and_form(now)
+        self.reserve_for_first(now).unwrap_or_else(|| self.form_and_write(now))
     }
 
     /// Whether another write of `bytes` may start now.
@@ -137,22 +138,16 @@ impl Committer {
         !is_delayed && self.admission == Admission::Accepting && !state.out_of_space && state.halted.is_none()
     }
 
-    /// Forms and sends the next group if the WAL and the tail cache have room for it.
-    fn reserve_and_form(&mut self, now: Nanos) -> bool {
+    /// Reserves the WAL and the tail cache for the group of the first queued request, or rejects requests
+    /// that find no space. Returns `None` if it has reserved, and otherwise whether there was progress.
+    pub(super) fn reserve_for_first(&mut self, now: Nanos) -> Option<bool> {
         let core = self.core.clone();
-        let (first, reserve, is_atomic) = {
+        let (first, reserve) = {
             let state = core.state();
             let front = state.arrivals.front().map(|queued| &queued.arrival);
             let reserve = front.map_or(0, |front| self.pipeline.reserve_after(&state, front));
-            (front.map_or(0, Arrival::bytes_max), reserve, front.is_some_and(Arrival::is_atomic))
+            (front.map_or(0, Arrival::bytes_max), reserve)
         };
-        if is_atomic && let Some(error) = self.follows_a_loss() {
-            // Other shards may have stored parts, which only a halt undoes. Let earlier groups finish first.
-            if self.in_flight.is_empty() {
-                core.halt(&format!("a cross-shard atomic append can't be stored: {error}"));
-            }
-            return self.in_flight.is_empty();
-        }
         let waiting = core.state().arrival_bytes;
         let room = self.reserve_capacity(first, waiting, reserve);
         self.next_group =
@@ -160,16 +155,14 @@ impl Committer {
         self.set_stalled(matches!(room, Capacity::Pending), now);
         match room {
             Capacity::Reserved => {
-                // If space is short, refuse further atomic appends: the next might find the reserve used up.
-                let lacking = core.state().capacity_error().filter(|_| is_atomic);
-                if lacking.is_some() || (self.admission == Admission::Rejecting && reserve > 0) {
-                    self.set_full(lacking);
+                if reserve > 0 {
+                    self.admission = Admission::Accepting;
                 }
-                self.form_and_write(now)
+                None
             }
-            Capacity::Pending => false,
-            Capacity::Refused(error) => self.reject_first(&error),
-            Capacity::Exhausted(error) => self.reject_queued(&error),
+            Capacity::Pending => Some(false),
+            Capacity::Refused(error) => Some(self.reject_first(&error)),
+            Capacity::Exhausted(error) => Some(self.reject_queued(&error)),
         }
     }
 

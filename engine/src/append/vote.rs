@@ -1,13 +1,11 @@
-//! Checks that only a shard can make, of expected offsets, keys and space, in an atomic append across shards.
+//! The vote that precedes every atomic append across shards.
 //!
-//! Once one shard has written its part, no other may refuse. So the shards vote first: each checks its part
-//! when that reaches the head of its queue, and processes no later request until all have voted. Atomic
-//! appends have the same order on every shard, so the votes cannot deadlock.
+//! Once one shard has written its part, no other may refuse. So the shards vote first. When its part reaches
+//! the head of its queue, each shard checks it and reserves space for it, as for any append. It then
+//! processes no later request until all have voted, so nothing can change what it has checked. Atomic appends
+//! have the same order on every shard, so the votes cannot deadlock.
 
-use crate::append::admit::admit;
-use crate::append::capacity::Capacity;
 use crate::append::committer::Committer;
-use crate::append::oversized::exceeds_short_file;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
@@ -23,33 +21,29 @@ pub(super) fn unapproved(state: &State) -> Option<(&AppendRequest, &AtomicPart)>
 impl Committer {
     /// Votes once, and drops the part if any shard has refused its own. Returns whether anything happened.
     pub(super) fn vote(&mut self) -> bool {
-        match self.reserve_large_part() {
-            Capacity::Reserved => {}
-            Capacity::Pending => return false,
-            Capacity::Refused(error) | Capacity::Exhausted(error) => {
-                self.refuse_part(error);
-                return true;
-            }
-        }
-        let (core, state) = (&self.core, self.core.state());
+        let core = self.core.clone();
+        let state = core.state();
         // The last vote may have come just now.
         let Some((request, part)) = unapproved(&state) else { return true };
-        let error = match part.failure() {
-            Some(error) => error,
+        let checked = match part.failure() {
+            Some(error) => Err(error),
             None if self.has_voted_on(part) => return false,
-            None => {
-                let admitted =
-                    |()| admit(&core.mailbox, &state.partitions, request, core.config.opaque.is_some());
-                let Err(error) = request.check_losses(&core.mailbox).and_then(admitted) else {
-                    self.voted = Some(part.atomic.clone());
-                    part.atomic.approve();
-                    return true;
-                };
-                error
+            None if self.pipeline.takes_headroom(&state, &state.arrivals[0].arrival) => {
+                Err(state.no_space_error())
             }
+            None => self.pipeline.admit(&state, request),
         };
+        let atomic = part.atomic.clone();
         drop(state);
-        self.refuse_part(error);
+        if let Err(error) = checked {
+            self.refuse_part(error);
+            return true;
+        }
+        if let Some(busy) = self.reserve_for_first(core.reactor.now()) {
+            return busy;
+        }
+        atomic.approve();
+        self.voted = Some(atomic);
         true
     }
 
@@ -57,18 +51,13 @@ impl Committer {
         self.voted.as_ref().is_some_and(|it| it.transaction == part.atomic.transaction)
     }
 
-    /// Finds the space for a part that a short WAL file can't hold, while the shard may still refuse it.
-    fn reserve_large_part(&mut self) -> Capacity {
-        let state = self.core.state();
-        let is_open = |(_, part): (_, &AtomicPart)| part.failure().is_none() && !self.has_voted_on(part);
-        let bytes = state.arrivals.front().map_or(0, |first| first.arrival.bytes_max());
-        let is_due =
-            unapproved(&state).is_some_and(is_open) && exceeds_short_file(bytes, state.wal.file_bytes);
-        drop(state);
-        if is_due { self.reserve_capacity(bytes, bytes, 0) } else { Capacity::Reserved }
+    /// Whether the shard has voted for its first queued request, and so must stay in the active WAL file.
+    pub(super) fn has_promised_space(&self) -> bool {
+        self.voted.is_some()
+            || self.core.state().arrivals.front().is_some_and(|first| first.arrival.is_approved_part())
     }
 
-    pub(super) fn refuse_part(&mut self, error: AppendError) {
+    fn refuse_part(&mut self, error: AppendError) {
         self.voted = None;
         let mut state = self.core.state_mut();
         let Some(Queued { arrival, .. }) = state.arrivals.pop_front() else { return };

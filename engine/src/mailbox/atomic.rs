@@ -1,10 +1,11 @@
 //! An atomic append: all of its batches are stored or none, even after a crash.
 //!
-//! On one shard, the batches share a commit group, which is atomic. Across shards, each shard writes its part
-//! in one group, with a `Joint` control that lists the shards. A part is published only when all parts are
-//! durable, and later groups of its shard wait too. After a crash, the append is kept if every listed shard
-//! has its part (`open::decide_atomics`). Otherwise each shard truncates its WAL before the part's group,
-//! which is safe because nothing from that group on was acknowledged.
+//! On one shard, the batches share a commit group, which is atomic. Across shards, the shards first vote
+//! (`append/vote.rs`). Then each writes its part in one group, with a `Joint` control that lists the shards.
+//! A part is published only when all parts are durable, and later groups of its shard wait too. After a
+//! crash, the append is kept if every listed shard has its part (`open::decide_atomics`). Otherwise each
+//! shard truncates its WAL before the part's group, which is safe because nothing from that group on was
+//! acknowledged.
 //!
 //! Such a truncation also removes later atomic appends, and so truncates their other shards. Therefore a part
 //! counts as durable only once nothing before it can be truncated, and no group holds parts of two
@@ -34,12 +35,10 @@ pub(crate) struct AtomicAppend {
     pub shards: Vec<ShardId>,
     /// The mailboxes of those shards, which may have to be woken to publish.
     pub mailboxes: Vec<Arc<Mailbox>>,
-    /// Whether the shards vote before any stores its part.
-    pub needs_votes: bool,
     /// The partition of each batch. Empty for the append of a guest, which tracks its own losses.
     destinations: Vec<Destination>,
     state: Mutex<State>,
-    /// Shards that have yet to approve their expected offsets.
+    /// Shards that have yet to approve their parts. An append on one shard needs no vote.
     votes_left: AtomicU32,
     parts_left: AtomicU32,
     unpublished: AtomicU32,
@@ -59,18 +58,16 @@ impl AtomicAppend {
         mailboxes: Vec<Arc<Mailbox>>,
         batches: usize,
         destinations: Vec<Destination>,
-        needs_votes: bool,
         slot: AtomicSlot,
     ) -> Arc<AtomicAppend> {
         let shards: Vec<_> = mailboxes.iter().map(|mailbox| mailbox.shard()).collect();
         Arc::new(AtomicAppend {
             transaction,
-            votes_left: AtomicU32::new(if needs_votes { shards.len() as u32 } else { 0 }),
+            votes_left: AtomicU32::new(if shards.len() > 1 { shards.len() as u32 } else { 0 }),
             parts_left: AtomicU32::new(shards.len() as u32),
             unpublished: AtomicU32::new(shards.len() as u32),
             shards,
             mailboxes,
-            needs_votes,
             state: Mutex::new(State {
                 appended: vec![None; batches],
                 failed: None,

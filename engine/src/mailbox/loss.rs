@@ -144,11 +144,6 @@ impl<E: Cause> Losses<E> {
         self.lock().fail_if(partition, |loss| loss.fence.is_some())
     }
 
-    /// Whether any partition refuses new appends.
-    pub(crate) fn has_fences(&self) -> bool {
-        self.fences.load(Ordering::Acquire) > 0
-    }
-
     /// Refuses an append, made under `epoch`, that was queued after a lost one.
     pub(crate) fn check_queued(&self, partition: &E::Partition, epoch: u64) -> Result<(), E> {
         if epoch == self.epoch() {

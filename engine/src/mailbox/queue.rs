@@ -1,6 +1,6 @@
 //! The bounded queue between callers and a shard.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use thalweg_io::Wake;
@@ -68,8 +68,6 @@ pub(crate) struct Mailbox {
     /// For the callers that block on a lookup. Unset if the shard does not poll either.
     pub lookup_spin: OnceLock<SpinWait>,
     pub appenders: OpenAppenders,
-    /// Whether the shard has had a compacted partition, which refuses records without keys.
-    pub may_need_keys: AtomicBool,
     /// The number of changes to the partition table that the shard has applied.
     pub controls_applied: AtomicU64,
     /// The number of open bursts that have requests here and may add more.
@@ -83,8 +81,6 @@ pub(crate) struct Mailbox {
     requests_max: usize,
     wake: Arc<Wake>,
     ended: OnceLock<AppendError>,
-    /// Why the shard currently has no space for appends.
-    full: Mutex<Option<AppendError>>,
     pub closing: Closing,
     /// Bytes of waiting appends whose tickets were dropped.
     abandoned_bytes: Arc<AtomicU64>,
@@ -113,7 +109,6 @@ impl Mailbox {
             origin: Origin::current(),
             driver: OnceLock::new(),
             callers: Callers::new(),
-            may_need_keys: AtomicBool::new(false),
             controls_applied: AtomicU64::new(0),
             lookup_spin: OnceLock::new(),
             appenders: OpenAppenders::default(),
@@ -126,7 +121,6 @@ impl Mailbox {
             requests_max: requests_max as usize,
             wake,
             ended: OnceLock::new(),
-            full: Mutex::new(None),
             closing: Closing::default(),
             abandoned_bytes: Arc::default(),
             losses: Arc::default(),
@@ -394,16 +388,6 @@ impl Mailbox {
 
     pub(crate) fn set_maintenance(&self, config: MaintenanceConfig) {
         *lock(&self.maintenance) = config;
-    }
-
-    /// Records why there is no space for appends. `None` means that there is space again.
-    pub(crate) fn set_full(&self, error: Option<AppendError>) {
-        *lock(&self.full) = error;
-    }
-
-    /// Why there is no space for appends, or `None` if there is.
-    pub(crate) fn full(&self) -> Option<AppendError> {
-        lock(&self.full).clone()
     }
 
     pub(crate) fn wake(&self) {

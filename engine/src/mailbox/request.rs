@@ -95,6 +95,12 @@ impl AppendRequest {
         }
     }
 
+    /// Whether it is a part of a cross-shard append that all shards have approved, and so none may refuse.
+    pub(crate) fn is_approved_part(&self) -> bool {
+        let AppendReply::Atomic(part) = &self.reply else { return false };
+        part.atomic.spans_shards() && part.atomic.is_approved()
+    }
+
     /// Ends the append with an error on a running shard. It counts as lost if its ticket is dropped unread.
     /// Returns where to send the error, unless another part of an atomic append has failed first.
     pub(crate) fn reject_quietly(self, error: &AppendError, mailbox: &Mailbox) -> Option<ErrorReply> {
@@ -444,13 +450,13 @@ impl Arrival {
 
 impl Arrival {
     /// Whether the request may use the reserve at the end of a WAL file. A change to the partition table or a
-    /// truncation can free space, and a part of an atomic append may already be stored on another shard. A
-    /// reader needs no space.
+    /// truncation can free space, and an approved part of an atomic append has left the reserve free at
+    /// its vote. A reader needs no space.
     pub(crate) fn has_reserve(&self) -> bool {
         match self {
             Arrival::Control(_) | Arrival::Latest(_) | Arrival::Appender(_) => true,
             Arrival::Write(request) => request.replicas.iter().all(|ops| ops.batches.is_empty()),
-            Arrival::Append(_) => self.is_atomic(),
+            Arrival::Append(_) => self.is_approved_part(),
         }
     }
 
@@ -471,6 +477,11 @@ impl Arrival {
     /// Whether it is an append that waits only for its offset.
     pub(crate) fn is_accepted_append(&self) -> bool {
         matches!(self, Arrival::Append(AppendRequest { ack: Ack::Accepted, .. }))
+    }
+
+    /// See [`AppendRequest::is_approved_part`].
+    pub(crate) fn is_approved_part(&self) -> bool {
+        matches!(self, Arrival::Append(request) if request.is_approved_part())
     }
 
     /// Whether it is a part of an append over several shards.

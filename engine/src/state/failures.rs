@@ -43,7 +43,6 @@ pub(crate) enum Cause {
 #[derive(Default)]
 struct Failure {
     in_a_row: u32,
-    denied: bool,
     /// Set while the job counts as failing.
     reason: Option<Arc<str>>,
 }
@@ -60,12 +59,11 @@ impl Failures {
     pub(crate) fn failed(&mut self, job: Job, cause: Cause, error: &dyn std::fmt::Display) {
         let failure = &mut self.0[job as usize];
         failure.in_a_row = failure.in_a_row.saturating_add(1);
-        failure.denied = cause == Cause::Denied;
         // The other jobs skip what they can't process, and no caller waits for them.
         let makes_room = matches!(job, Job::Seal | Job::Prepare);
         let repeats = makes_room && cause == Cause::Other && failure.in_a_row >= FAILURES_MAX;
         let reason = || format!("{} fails: {error}", job.name()).into();
-        failure.reason = (failure.denied || repeats).then(reason);
+        failure.reason = (cause == Cause::Denied || repeats).then(reason);
     }
 
     /// Whether the job's last step failed.
@@ -81,10 +79,5 @@ impl Failures {
     /// The reason of the first job that counts as failing.
     pub(crate) fn any(&self) -> Option<Arc<str>> {
         self.0.iter().find_map(|failure| failure.reason.clone())
-    }
-
-    /// Whether a job that makes room in the WAL is not allowed to write.
-    pub(crate) fn is_denied(&self) -> bool {
-        self.0[Job::Seal as usize].denied || self.0[Job::Prepare as usize].denied
     }
 }

@@ -229,10 +229,12 @@ fn an_atomic_append_over_shards_is_not_stored_after_a_lost_append() {
         let (a, b) = (host.create_with("a", compacted).await.unwrap(), host.create("b").await);
         let before = a.append(keyed("before"));
         drop(a.append("no key"));
-        let both = host.log().append_atomic(vec![(a, keyed("after").into()), (b, "after".into())]);
+        let both = host.log().append_atomic(vec![(a.clone(), keyed("after").into()), (b, "after".into())]);
         host.drive(before).await.unwrap();
         let error = host.drive(both).await.unwrap_err();
-        assert!(error.needs_reopen() && error.to_string().contains("ticket was dropped"), "{error}");
+        assert_eq!(cause(error), AppendError::KeyRequired(a.id()));
+        assert_eq!(host.log().ended(), None);
+        let _ = host.drive(a.resume()).await.unwrap();
         host.reopen().await;
         let (a, b) = (host.partition("a"), host.partition("b"));
         assert_eq!(host.values(&a).await.1, ["before"]);

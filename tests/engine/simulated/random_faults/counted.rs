@@ -52,6 +52,8 @@ counted! {
     unknown,
     /// Records refused.
     refused,
+    /// Records that were refused after their tickets were dropped.
+    lost,
     /// Records that readers read, beside those read after restarts.
     read,
     /// Batches that readers got from the units of a commit.

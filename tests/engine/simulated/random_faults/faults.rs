@@ -73,14 +73,11 @@ impl World<'_> {
             self.plan(FaultRule::new(op, Effect::Delay(ns)).on(file).skip(soon).times(times));
         }
         if self.due(Kind::Full) {
-            let used = ROOMY.saturating_sub(self.host.disk.free_bytes());
             let more = self.random.below(600 << 10);
             if self.full {
                 self.make_room();
             } else {
-                self.events.note(format!("room for {more} B more"));
-                self.host.disk.set_capacity(used + more);
-                self.full = true;
+                self.leave_room(more);
             }
         }
         if self.due(Kind::Clock) {
@@ -105,6 +102,14 @@ impl World<'_> {
     pub(crate) fn plan(&mut self, rule: FaultRule) {
         self.events.note(format!("fault: {rule:?}"));
         self.host.disk.plan(rule);
+    }
+
+    /// Fills the disk, which has room at present, except for `more` bytes.
+    pub(crate) fn leave_room(&mut self, more: u64) {
+        self.events.note(format!("room for {more} B more"));
+        let used = ROOMY.saturating_sub(self.host.disk.free_bytes());
+        self.host.disk.set_capacity(used + more);
+        self.full = true;
     }
 
     /// The disk is not full any more.

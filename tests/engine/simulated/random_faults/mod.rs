@@ -26,6 +26,7 @@
 mod appenders;
 #[cfg(feature = "planted")]
 mod backups;
+mod cancelling;
 pub(crate) mod copy;
 mod counted;
 mod damage;

@@ -12,7 +12,7 @@
 //! | `JointDecidedByOne` | it stays where the first shard of the append has its part |
 //! | `JointNumberReused` | it stays where the other shard once had a part of another append of that number |
 //! | `JointPublishedUndecided` | what was acknowledged together with it, or behind it, goes with it |
-//! | `PartsShareGroup`, `PartAnnouncedEarly` | so does a later append, and what was acknowledged with it |
+//! | `PartAnnouncedEarly` | so does a later append, and what was acknowledged with it |
 //! | `CutNotRecorded` | the next opening finds it again, and drops it again |
 //!
 //! | variable | what | default |
@@ -60,6 +60,7 @@ const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::ReadFaultIsCorruption, reads::a_rewrite_that_meets_a_passing_fault_asks_for_no_other_copy),
     (Planted::MaintenanceStoppedEarly, regressions::a_close_answers_the_appends_that_wait_for_a_wal_file),
     (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
+    (Planted::CallerIgnoresFailedWrite, regressions::a_failed_write_of_a_caller_is_not_acknowledged),
     (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),
     (Planted::PreviousFromStaleFile, regressions::a_wal_file_from_before_a_cut_does_not_continue_the_log),
     (Planted::GrowthNotInManifest, corruption::resizing::a_truncated_or_missing_short_file_is_refused),
@@ -74,19 +75,18 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("AnswersSwapped", 800),
     ("BackupShardsCutApart", 4),
     ("BatchUnchecked", 402),
-    ("CallerIgnoresFailedWrite", 152),
     ("ClipBeforeDurable", 1),
     ("ClosedNoteSkipped", 43),
     ("ClosedWhileWriting", 22),
-    ("CompactionKeepsFirst", 200),
-    ("CutNotRecorded", 60),
+    ("CompactionKeepsFirst", 1),
+    ("CutNotRecorded", 4),
     ("DeletionNotInManifest", 80),
     ("GrowthNotSynced", 4),
     ("IdleMarkerSkipped", 407),
     ("IndexUnchecked", 13),
     ("JointAppendTorn", 22),
     ("LostHeaderIsSpare", 5),
-    ("ManifestSyncRetried", 200),
+    ("ManifestSyncRetried", 0),
     ("ManifestUnchecked", 15),
     ("MergeIgnoresClip", 27),
     ("MergeIgnoresTruncation", 400),
@@ -96,8 +96,7 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("NoDirectorySyncOfManifest", 3),
     ("NoDirectorySyncOfWal", 1),
     ("NoPositionCheck", 58),
-    ("PartAnnouncedEarly", 803),
-    ("PartsShareGroup", 206),
+    ("PartAnnouncedEarly", 12),
     ("ProofTooEarly", 801),
     ("ReadErrorIsEnd", 400),
     ("ReadPastFlushed", 5),
@@ -116,6 +115,7 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("TruncationOvertakesWrite", 4),
     ("UnreadableIsTorn", 21),
     ("ViewsUnbounded", 91),
+    ("VoteIgnoresLoss", 6),
     ("WalRecycledEarly", 32),
 ];
 
@@ -147,18 +147,18 @@ impl Bug {
             FailedSyncRetried | ShardGoesOnAfterFailure | DirectorySyncRetried | ManifestSyncRetried => {
                 &[Kind::WriteErrors, Kind::SyncErrors]
             }
-            CallerIgnoresFailedWrite => &[Kind::Callers, Kind::WriteErrors, Kind::SyncErrors],
             AppenderDurableBeforeSync => &[Kind::Appenders],
             AppenderLeavesGap => &[Kind::Appenders, Kind::Compaction],
             GroupsAckedOutOfOrder => &[Kind::Bursts, Kind::Reordered],
             JointAppendTorn => &[Kind::Atomics, Kind::Cuts, Kind::Lost],
             // The others go on while one shard's write is late, if its disk lets them overtake it.
-            PartAnnouncedEarly | PartsShareGroup | JointPublishedUndecided => {
+            PartAnnouncedEarly | JointPublishedUndecided => {
                 &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost, Kind::Reordered]
             }
             JointPartUnmarked | CutNotRecorded | BrokenJointKept | JointDecidedByOne | JointNumberReused => {
                 &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost]
             }
+            VoteIgnoresLoss => &[Kind::Shards, Kind::Atomics, Kind::Compaction],
             GrowthNotSynced => &[Kind::LongWal, Kind::Cuts, Kind::Lost],
             TrimNotDurable => &[Kind::Trims, Kind::Cuts, Kind::Lost],
             ViewsUnbounded => &[Kind::Readers, Kind::SmallCache],

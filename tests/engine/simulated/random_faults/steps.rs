@@ -37,6 +37,7 @@ impl World<'_> {
             0..42 => self.append(),
             42..46 => self.append_if(),
             46..48 if self.swarm.has(Kind::Shards) && self.swarm.has(Kind::Atomics) => self.hold_up_a_shard(),
+            48..49 if self.cancels() => self.cancel_before_atomic_appends(),
             46..52 if self.swarm.has(Kind::Atomics) => self.append_atomically(),
             46..52 => self.append(),
             52..56 if self.swarm.has(Kind::Trims) => self.trim(),

@@ -149,17 +149,13 @@ impl World<'_> {
         self.oracle.answered(name, records, answer);
     }
 
-    fn joined(&mut self, parts: &[(String, Vec<Record>)], answer: AtomicAppendResult) {
+    pub(crate) fn joined(&mut self, parts: &[(String, Vec<Record>)], answer: AtomicAppendResult) {
         let names: Vec<_> = parts.iter().map(|(name, _)| name.as_str()).collect();
         self.events.note(format!("atomic append to {names:?}: {:?}", answer.as_ref().ok()));
         match answer {
             Ok(places) => {
                 assert_eq!(places.len(), parts.len(), "I2: places of an atomic append");
                 for ((name, records), at) in parts.iter().zip(places) {
-                    // Its partition was deleted while the part waited for room.
-                    if at.count == 0 && !self.oracle.there.contains_key(name) {
-                        continue;
-                    }
                     assert_eq!(at.count as usize, records.len(), "I2: {name}: offsets of a batch");
                     self.oracle.answered(name, records, Answer::Acked(at.base_offset.0));
                 }

@@ -24,9 +24,6 @@ const NESTED_MAX: u32 = 3;
 /// Openings that may fail in a row: the faults behind that are forgotten.
 const OPENINGS_MAX: u32 = 12;
 
-/// How long a full disk keeps parts of appends over several shards waiting, ms.
-const ROOM_AFTER_MS: u32 = 3000;
-
 /// When the wall clock of the disk begins, ms since the Unix epoch.
 const BEGINNING_MS: i64 = 1_700_000_000_000;
 
@@ -105,6 +102,7 @@ impl<'a> World<'a> {
             self.step();
             self.observe();
             if self.ended() || self.host.disk.is_off() {
+                answered::stopped_for_a_fault(self);
                 let end = self.pick_end();
                 self.restart(end);
             }
@@ -147,14 +145,10 @@ impl<'a> World<'a> {
 
     /// Lets the shard go on until everything is answered, or it ends.
     pub(crate) fn answer_all(&mut self) {
-        for waited_ms in 0..100_000 {
+        for _ in 0..100_000 {
             self.take_answers();
             if self.waiting.is_empty() || self.ended() || self.host.disk.is_off() {
                 return;
-            }
-            // Nobody refuses a part of an append over several shards: others may be stored already.
-            if waited_ms == ROOM_AFTER_MS && self.full && self.swarm.has(Kind::Shards) {
-                self.make_room();
             }
             self.pause(1);
         }

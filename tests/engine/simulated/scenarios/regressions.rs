@@ -14,7 +14,7 @@ use crate::simulated::random_faults::waiting::poll;
 use crate::simulated::scenarios::{EIO, check, fill, keeps_working, value};
 
 /// Longer than any of these tests runs.
-const STALL: Effect = Effect::Delay(20_000_000_000);
+pub(super) const STALL: Effect = Effect::Delay(20_000_000_000);
 
 /// WAL files are sealed after 50 ms, by copying, and a power cut loses all that is not synced.
 async fn open(change: impl FnOnce(&mut Config)) -> Sim {
@@ -90,7 +90,7 @@ pub(crate) fn a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare() {
 }
 
 /// The WAL file that a shard has begun last.
-fn newest_file(host: &Sim, shard: usize) -> PathBuf {
+pub(super) fn newest_file(host: &Sim, shard: usize) -> PathBuf {
     let sequence = |path: &PathBuf| Some(FileHeader::read(&host.disk.contents(path)?).ok()?.sequence);
     let files = logs(&host.disk).into_iter().filter(|path| path.starts_with(format!("shard-{shard}")));
     files.max_by_key(sequence).expect("a WAL file")
@@ -130,5 +130,24 @@ pub(crate) fn a_wal_file_from_before_a_cut_does_not_continue_the_log() {
         host.end_and_open(false).await;
         check(&mut host, 0, 2).await;
         keeps_working(&mut host);
+    });
+}
+
+#[cfg(feature = "planted")]
+#[test]
+pub(crate) fn a_failed_write_of_a_caller_is_not_acknowledged() {
+    block_on(async {
+        // The seed decides whether the caller or the shard writes.
+        for seed in 0..16 {
+            let mut host = Sim::new(small(), seed);
+            host.open().await;
+            let p = host.create("p").await;
+            host.pause(1000).await; // the next write is the append's
+            host.disk.fail_next(OpKind::Write, ".log", EIO);
+            thalweg::internal::planted::simulate_callers(true);
+            let appended = host.try_append(&p, "lost").await;
+            thalweg::internal::planted::simulate_callers(false);
+            assert!(appended.is_err_and(|error| error.needs_reopen()), "seed {seed}");
+        }
     });
 }

@@ -55,6 +55,14 @@ pub(crate) fn none_left(world: &World<'_>) {
     assert_eq!(left, 0, "I17: calls outlive their shard");
 }
 
+/// Only failed I/O stops a shard. A full disk or a lost append does not.
+pub(crate) fn stopped_for_a_fault(world: &World<'_>) {
+    let disk = &world.host.disk;
+    let errors = [Kind::WriteErrors, Kind::SyncErrors, Kind::ReadErrors, Kind::Rot];
+    let may_have_failed = disk.faults_fired() > 0 && errors.into_iter().any(|kind| world.swarm.has(kind));
+    assert!(disk.is_off() || may_have_failed, "I16: a shard has stopped: {:?}", world.log().ended());
+}
+
 /// A refusal that some fault explains.
 pub(crate) fn allowed(world: &World<'_>, error: &AppendError) {
     let swarm = &world.swarm;
@@ -63,8 +71,9 @@ pub(crate) fn allowed(world: &World<'_>, error: &AppendError) {
     let explained = match error {
         AppendError::NoSuchPartition(_) => swarm.has(Kind::Catalog),
         AppendError::UnexpectedOffset { .. } => true,
-        // An appender that is dropped may leave a refusal unread.
-        AppendError::HasAppender(_) | AppendError::EarlierAppendLost { .. } => swarm.has(Kind::Appenders),
+        AppendError::HasAppender(_) => swarm.has(Kind::Appenders),
+        // An appender that is dropped may leave a refusal unread too.
+        AppendError::EarlierAppendLost { .. } => world.cancels() || swarm.has(Kind::Appenders),
         AppendError::BatchTooLarge { limit, .. } => {
             swarm.has_oversized()
                 && swarm.has(Kind::Shards)
