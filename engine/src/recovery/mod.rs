@@ -13,6 +13,7 @@
 
 mod changes;
 pub(crate) mod cursor;
+mod cut;
 pub(crate) mod follow;
 mod footer;
 pub(crate) mod format;

@@ -19,6 +19,7 @@ use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
 use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, load_stored};
 use crate::metrics::Metrics;
+use crate::recovery::cut::DroppedGroups;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::replay::{Found, check_coverage, check_revision};
@@ -191,8 +192,9 @@ pub(crate) fn dropped_from(cut: GroupNumber) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Truncation {
     None,
-    TornWrite,
-    /// A part of an incomplete atomic append, and all groups after it.
+    /// Groups that no later recovery would keep: a torn write, or groups that were overwritten.
+    Final,
+    /// A part of an incomplete atomic append, and all groups after it. They are still intact.
     AtomicAppend,
 }
 
@@ -292,6 +294,7 @@ impl Recovering {
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
     ) -> Result<Recovered, RecoverError> {
+        let dropped_groups = DroppedGroups::find(&self.scan, cut);
         if let Some(cut) = cut {
             self.scan.groups.retain(|group| group.header.number < cut);
             self.decision = Decision::Cut { fresh_file: true };
@@ -346,13 +349,11 @@ impl Recovering {
             state.wal.full.extend(state.wal.active.take());
         }
         let core = self.into_core(state, device, mailbox, Some(manifest_file));
-        if core.state().wal.active.is_none() {
-            start_file(&core).await?;
-        }
+        let is_overwritten = activate_file(&core, dropped_groups.filter(|_| fresh)).await.map_err(io)?;
         let truncation = match cut {
-            Some(_) => Truncation::AtomicAppend,
-            None if fresh || report.dropped.is_some() => Truncation::TornWrite,
-            None => Truncation::None,
+            Some(_) if !is_overwritten => Truncation::AtomicAppend,
+            _ if fresh || report.dropped.is_some() => Truncation::Final,
+            _ => Truncation::None,
         };
         Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
     }
@@ -456,22 +457,25 @@ pub(crate) fn new_core(
     }
 }
 
-/// Gives the shard an active WAL file, making one if no spare is left.
-async fn start_file(core: &Rc<Core>) -> Result<(), RecoverError> {
-    if core.state().wal.spares.is_empty() {
-        let prepared = prepare_spare(core).await;
-        if let Err(error) = prepared {
-            // A full disk leaves the shard readable; appends are refused until there is room.
-            tracing::warn!(
-                shard = core.shard.0,
-                %error,
-                "could not create a WAL file; appends fail until a retry succeeds"
-            );
-            record_prepare_failure(&core.state, &error);
-            return Ok(());
-        }
+/// Gives the shard an active WAL file: a spare, a new one, or else the file of the `dropped` groups. Returns
+/// whether it has overwritten those.
+async fn activate_file(core: &Rc<Core>, dropped: Option<DroppedGroups>) -> io::Result<bool> {
+    if core.state().wal.active.is_some() {
+        return Ok(false);
+    }
+    let lacks_spare = core.state().wal.spares.is_empty();
+    if lacks_spare && let Err(error) = prepare_spare(core).await {
+        // A full disk leaves the shard readable; appends are refused until there is room.
+        tracing::warn!(
+            shard = core.shard.0,
+            %error,
+            "could not create a WAL file; appends fail until a retry succeeds"
+        );
+        record_prepare_failure(&core.state, &error);
+        let Some(dropped) = dropped else { return Ok(false) };
+        return dropped.overwrite(core).await;
     }
     let (salt, now_ms) = (core.reactor.random(), core.reactor.wall_ms());
     core.state_mut().wal.roll(salt, now_ms);
-    Ok(())
+    Ok(false)
 }

@@ -50,6 +50,8 @@ pub(crate) struct Scan {
     pub groups: Vec<FoundGroup>,
     /// What follows the last intact group.
     pub tail: Tail,
+    /// The end of the last header that the newest file has after its intact groups, or 0 if it has none.
+    pub headers_end: u64,
     /// Bytes read.
     pub bytes: u64,
     /// The largest sequence in any file's header.
@@ -165,6 +167,7 @@ async fn walk_files(
             .collect(),
         missing: None,
         later: None,
+        headers_end: 0,
         revision: None,
         bytes: 0,
     };
@@ -199,6 +202,7 @@ async fn walk_files(
         files: found,
         groups: walk.groups,
         tail,
+        headers_end: walk.headers_end,
         bytes: walk.bytes,
         last_sequence: last_sequence.unwrap_or_default(),
         revision: walk.revision,
@@ -273,6 +277,7 @@ struct Walk<'a> {
     missing: Option<(FileNumber, u64, TailState)>,
     /// The header after the missing group that proves the most groups durable.
     later: Option<Proof>,
+    headers_end: u64,
     revision: Option<Witnessed>,
     bytes: u64,
 }
@@ -374,6 +379,7 @@ impl Walk<'_> {
         }
         let (from, is_closed) = (from.next_multiple_of(BLOCK), self.reach == Reach::Groups);
         let end = if is_closed { bytes.len().min(from + AFTER_CLOSE_BYTES) } else { bytes.len() };
+        self.headers_end = 0;
         for at in (from..end.saturating_sub(BLOCK - 1)).step_by(BLOCK) {
             let block = bytes.from(at, BLOCK).await;
             let Ok(group) = GroupHeader::read(&block[..BLOCK.min(block.len())]) else { continue };
@@ -381,8 +387,12 @@ impl Walk<'_> {
                 && self.salts.get(&group.sequence) == Some(&group.salt)
                 && group.shard == self.identity.shard
                 && group.position == at as u64;
+            if !ours {
+                continue;
+            }
+            self.headers_end = (at + BLOCK) as u64;
             // The header of the missing group itself proves nothing about it, but disproves a clean close.
-            if !ours || !is_closed && group.number <= self.expected && group.durable < self.expected {
+            if !is_closed && group.number <= self.expected && group.durable < self.expected {
                 continue;
             }
             self.witness(&group, file.number);

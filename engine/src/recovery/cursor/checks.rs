@@ -12,12 +12,14 @@ const NEAR_END_BYTES: usize = 32 << 10;
 const PROOF_WAIT_MS: u64 = 200;
 
 impl Cursor {
-    /// Fails if recovery may have cut a pending part of a cross-shard append. Such groups stay intact on the
-    /// disk: only the header of a later file shows the cut. It does not change which groups count as durable.
+    /// Fails if recovery may have cut a pending part of a cross-shard append. Such groups usually stay intact
+    /// on the disk, and only the header of a later file shows the cut. On a full disk they are overwritten,
+    /// beginning with the last. It does not change which groups count as durable.
     pub(in crate::recovery) async fn check_not_cut(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         if self.parts().is_empty() {
             return Ok(());
         }
+        self.check_last(reactor).await?;
         // A newer manifest may list that later file, or have sealed it before its header was read.
         for _ in 0..2 {
             let known = self.loaded.last_crc;

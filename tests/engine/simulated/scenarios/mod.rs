@@ -3,6 +3,7 @@
 
 mod aging;
 mod appenders;
+mod atomics;
 mod background;
 pub(crate) mod clocks;
 mod compacting;
