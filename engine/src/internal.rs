@@ -14,7 +14,7 @@ pub use crate::api::memory::{FittedLog, adopt_directory, fit_log};
 pub use crate::api::owned::abandon;
 pub use crate::api::partition_ext::PartitionExt;
 pub use crate::api::reader::tombstones::Tombstones;
-pub use crate::api::reader::{subscribed, with_level};
+pub use crate::api::reader::{skip_pause, subscribed, with_level};
 pub use crate::api::shared::ViewExt;
 pub use crate::api::shared::checkpoint::{Checkpoint, Checksum, Discontinuity, Witness};
 #[cfg(feature = "planted")]

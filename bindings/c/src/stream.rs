@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::task::AtomicWaker;
 use thalweg::detail::{self, Backward};
+use thalweg::internal::skip_pause;
 use thalweg::{BatchView, NamedReader, Offset, Partition, ReadFrom, ReadLevel, Reader, Record, SharedReader};
 
 use crate::columns::{Columns, row_of};
@@ -231,6 +232,12 @@ impl RecordStream {
         if let Some((log, waker)) = &self.log {
             waker.register(context.waker());
             log.check_open()?;
+        }
+        // The pause is for a caller that holds records. Any other would take it for a timeout.
+        match &mut self.source {
+            Source::Shared(reader) if columns.is_empty() => skip_pause(reader),
+            Source::Named(reader) if columns.is_empty() => skip_pause(reader),
+            _ => {}
         }
         let piece = match self.begun.take() {
             Some(begun) => begun,

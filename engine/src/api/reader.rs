@@ -95,6 +95,9 @@ pub trait Source: Send + Unpin {
         self.try_batch(scan)
     }
 
+    /// Makes the next [`poll_batch`](Self::poll_batch) read on without a pause.
+    fn skip_pause(&mut self) {}
+
     /// Whether spinning gets the next batch sooner than sleeping.
     fn can_spin(&self, scan: &Scan) -> bool;
 
@@ -181,6 +184,11 @@ impl Reader {
 pub fn with_level(mut reader: Reader, level: ReadLevel) -> Reader {
     reader.scan.fetcher.level = level;
     reader
+}
+
+/// Makes the next [`Reader::poll_next`] read on without a pause, for a caller that holds no unused records.
+pub fn skip_pause<S: Source>(reader: &mut Reader<S>) {
+    reader.source.skip_pause();
 }
 
 /// Makes `reader` that of a position which its caller stores, and which has met `tombstones` so far.
@@ -314,6 +322,7 @@ impl<S: Source> Reader<S> {
     /// # Errors
     /// See [`Reader`].
     pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<BatchView>, S::Error> {
+        self.source.skip_pause();
         match poll_for(timeout, |context| self.poll_next(context)) {
             Poll::Ready(next) => next.transpose(),
             Poll::Pending => Ok(None),
@@ -322,7 +331,8 @@ impl<S: Source> Reader<S> {
 
     /// The next batch, for an event loop: if there is none yet, the context's waker is called when there may
     /// be one. None at the reader's end. A shared or named reader may wait for the disk, but not for the
-    /// store.
+    /// store. After the batches that its view had at hand, it is pending once and calls the waker at once, so
+    /// that a caller that gathers batches can use them before the view reads on.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, S::Error>>> {
         self.check_options()?;
         self.source.poll_batch(&mut self.scan, context).map(Result::transpose)

@@ -1,10 +1,14 @@
 //! A shared reader, step by step, in the writer's own process.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use thalweg::detail::Source;
 use thalweg::{
-    AttachError, BatchView, Config, Engine, FetchError, Offset, OwnedShard, ReadFrom, ReadLevel, Record,
-    SharedReader,
+    AttachError, BatchView, Config, Engine, FetchError, LogView, NamedReader, Offset, OwnedShard, Partition,
+    ReadFrom, ReadLevel, Reader, Record, SharedReader,
 };
 use thalweg_tests::Directory;
 
@@ -236,4 +240,54 @@ fn a_batch_that_is_larger_than_the_ring_comes_from_the_files() {
         let batch = reader.try_next().unwrap().unwrap();
         assert!(batch.records().next().unwrap().unwrap().value() == Some(&vec![7; len][..]));
     }
+}
+
+/// Gathers batches as `ready_chunks` or Python's reader does, while the view always finds another one. That
+/// is so for a view that is slower than its writer.
+fn check_pauses<S: Source>(mut reader: Reader<S>, partition: &Partition, view: &LogView) {
+    let append = || {
+        partition.append_blocking("status").unwrap();
+        view.refresh().unwrap();
+    };
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(wakes.clone());
+    append();
+    append();
+    for _ in 0..3 {
+        let before = wakes.0.load(Ordering::Relaxed);
+        let mut gathered = 0;
+        while let Poll::Ready(batch) = reader.poll_next(&mut Context::from_waker(&waker)) {
+            batch.unwrap().unwrap();
+            gathered += 1;
+            assert!(gathered <= 2, "the caller never gets to use its records");
+            append();
+        }
+        assert_eq!(gathered, 2);
+        assert!(wakes.0.load(Ordering::Relaxed) > before, "the caller is not told that there is more");
+    }
+    // The pause is no timeout.
+    for _ in 0..5 {
+        assert!(reader.next_timeout(Duration::ZERO).unwrap().is_some());
+        append();
+    }
+}
+
+#[derive(Default)]
+struct Wakes(AtomicUsize);
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_reader_whose_view_always_finds_more_lets_its_caller_use_what_it_has_gathered() {
+    let (directory, positions) = (Directory::new(), Directory::new());
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let p = engine.create("p", Default::default()).unwrap();
+    let view = LogView::open(directory.path()).unwrap();
+    check_pauses(SharedReader::open(directory.path(), "p", ReadFrom::Latest).unwrap(), &p, &view);
+    let named = NamedReader::open(directory.path(), "p", positions.path(), "monitor", ReadFrom::Latest);
+    check_pauses(named.unwrap(), &p, &view);
 }

@@ -1,7 +1,7 @@
 //! `thalweg log tail -f`: follows a partition through any number of writers.
 
 use std::future::poll_fn;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -42,15 +42,17 @@ pub(super) fn follow(
     let mut decoder = Decoder::new(partition, Start::Offset(next), Offset(u64::MAX));
     while !printer.is_done() {
         let skipped = reader.skipped();
-        let mut next = reader.try_next();
-        if matches!(next, Ok(None)) {
-            printer.flush()?;
-            next = block_on(poll_fn(|context| match reader.poll_next(context) {
-                // Report skipped records now, because no other may follow.
-                Poll::Pending if reader.skipped() != skipped => Poll::Ready(Ok(None)),
-                polled => polled.map(Option::transpose),
-            }));
-        }
+        let next = match reader.poll_next(&mut std::task::Context::from_waker(Waker::noop())) {
+            Poll::Ready(next) => next.transpose(),
+            Poll::Pending => {
+                printer.flush()?;
+                block_on(poll_fn(|context| match reader.poll_next(context) {
+                    // Report skipped records now, because no other may follow.
+                    Poll::Pending if reader.skipped() != skipped => Poll::Ready(Ok(None)),
+                    polled => polled.map(Option::transpose),
+                }))
+            }
+        };
         trimmed.check(format_args!("{name:?}"), reader.skipped() - skipped)?;
         match next {
             Ok(Some(batch)) => _ = decoder.visit(&batch, &mut |record| printer.record(record))?,

@@ -268,6 +268,10 @@ impl Source for Named {
         next.map(|next| self.note(next))
     }
 
+    fn skip_pause(&mut self) {
+        self.shared.skip_pause();
+    }
+
     fn can_spin(&self, scan: &Scan) -> bool {
         self.shared.can_spin(scan)
     }

@@ -64,6 +64,10 @@ pub struct Shared {
     /// What [`history_point`](Self::history_point) was when the reader left the ring, which the view may not
     /// have reached.
     left_ring_at: Option<(HistoryPoint, Offset)>,
+    /// The view's end at the first batch since a poll was last pending. The reader pauses there, because a
+    /// view that is slower than its writer always finds more, however slowly. A caller that gathers batches
+    /// until a poll is pending would otherwise never use them.
+    pause_at: Option<Offset>,
 }
 
 impl Reader<Shared> {
@@ -99,6 +103,7 @@ impl Reader<Shared> {
             needs_refresh: false,
             tail: None,
             left_ring_at: None,
+            pause_at: None,
         };
         shared.fix_goal(&mut scan);
         shared.seek_in_view(&mut scan, from)?;
@@ -314,16 +319,8 @@ impl Shared {
         }
         Ok(None)
     }
-}
 
-impl Source for Shared {
-    type Error = AttachError;
-
-    fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, AttachError> {
-        self.next_at_hand(scan, true)
-    }
-
-    fn poll_batch(
+    fn poll_without_pause(
         &mut self,
         scan: &mut Scan,
         context: &mut Context<'_>,
@@ -346,6 +343,38 @@ impl Source for Shared {
                 return Poll::Pending;
             }
         }
+    }
+}
+
+impl Source for Shared {
+    type Error = AttachError;
+
+    fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, AttachError> {
+        self.next_at_hand(scan, true)
+    }
+
+    fn poll_batch(
+        &mut self,
+        scan: &mut Scan,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<BatchView>, AttachError>> {
+        let has_reached_pause = self.pause_at.is_some_and(|end| scan.position() >= end);
+        let next = if has_reached_pause && self.tail.is_none() && !scan.is_at_end() {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        } else {
+            self.poll_without_pause(scan, context)
+        };
+        if next.is_pending() {
+            self.pause_at = None;
+        } else {
+            self.pause_at.get_or_insert_with(|| self.attachment.end());
+        }
+        next
+    }
+
+    fn skip_pause(&mut self) {
+        self.pause_at = None;
     }
 
     fn durable_end(&mut self, scan: &Scan) -> Result<Offset, AttachError> {

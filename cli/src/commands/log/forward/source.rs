@@ -191,6 +191,8 @@ impl Source {
     pub(super) async fn read(&self, from: u64, bytes_max: u32) -> anyhow::Result<Stretch> {
         let mut stretch = Stretch { batches: Vec::new(), next: from, end: from, clean_end: Offset(u64::MAX) };
         let mut bytes = 0;
+        // A view that is slower than its writer may find a later end at every fetch.
+        let mut first_end = None;
         loop {
             let wait = stretch.next == from;
             let options = FetchOptions { bytes_max: bytes_max - bytes, wait, ..FetchOptions::default() };
@@ -213,7 +215,8 @@ impl Source {
             };
             self.inspect(&fetched.batches, stretch.next)?;
             bytes = bytes.saturating_add(u32::try_from(fetched.memory_bytes()).unwrap_or(u32::MAX));
-            let is_last = fetched.next >= fetched.end || fetched.next.0 <= stretch.next;
+            let end = *first_end.get_or_insert(fetched.end);
+            let is_last = fetched.next >= end || fetched.next.0 <= stretch.next;
             stretch.next = stretch.next.max(fetched.next.0);
             stretch.end = fetched.end.0;
             stretch.clean_end = stretch.clean_end.min(clean_end_of(&fetching));
