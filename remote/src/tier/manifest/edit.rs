@@ -102,7 +102,6 @@ pub struct TieredRun {
 
 /// One change of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "changes are kept only until their commit")]
 pub enum Change {
     /// Adds or updates a partition.
     Partition(TieredPartition),

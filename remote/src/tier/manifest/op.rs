@@ -22,7 +22,6 @@ impl Garbage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "most are changes")]
 pub(crate) enum Op {
     Change(Change),
     /// Notes that an object holds runs that no partition refers to.
