@@ -177,7 +177,7 @@ fn a_trim_without_the_store_reaches_it_later_and_a_copy_refuses_it() {
     let p = engine.partition("p").unwrap();
     for start in [35, 140] {
         assert!(p.trim(Offset(start)).wait().unwrap_err().to_string().contains("does not own"));
-        expect(&p, 0..150);
+        assert_eq!(offsets(&p, ReadFrom::Earliest), Vec::from_iter(0..150));
     }
     assert!(upload(&engine).is_err());
     drop(engine);

@@ -91,7 +91,7 @@ fn a_log_opens_for_the_first_time_while_no_request_gets_a_response() {
     }
     let dir = new_folder();
     let engine = hooked(dir.path(), BlackHole, asked());
-    assert!(status(&engine).unwrap().last_failure.unwrap().contains("did not respond"));
+    assert!(status(&engine).unwrap().last_failure.unwrap().contains("slow or out of reach"));
     fill(&engine.create("p", tiered()).unwrap(), 0..1);
     engine.close_timeout(std::time::Duration::ZERO).unwrap_err();
     opened(dir.path()).close().unwrap();

@@ -172,7 +172,8 @@ fn a_broker_that_stops_right_after_a_jump_remembers_it() {
         create(&sim).await;
         sim.produce("t", 0, &["kept"]).await;
         sim.shift_clock(1, MONTH_MS);
-        sim.restart(1).await;
+        sim.stop(1).await;
+        sim.start(1).await;
         sim.skip_hours(1).await;
         sweep(&sim).await;
         assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
