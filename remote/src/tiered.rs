@@ -98,7 +98,8 @@ const OLD_BACKUP: &str = "this data directory comes from a backup of a release b
 ///
 /// # Errors
 /// [`OpenError`]. The store causes one only if its URL is invalid, or if the directory is new and the store
-/// is seen to [hold a log](OpenError::HasLog). Nothing has been created then.
+/// is seen to [hold a log](OpenError::HasLog). Nothing has been created then. After [`give_up`], a store at
+/// another URL must be empty.
 ///
 /// [`store::open`]: crate::store::open
 /// [`status`]: crate::status

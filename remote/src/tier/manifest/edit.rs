@@ -218,7 +218,8 @@ pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
 pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition, Malformed> {
     let (number, id) = (fields.u32("partition number")?, PartitionId(fields.u32("partition id")?));
     let start = Offset(fields.u64("partition start")?);
-    let (config, retention) = (read_settings(fields)?.values, read_retention(fields)?);
+    let config = read_settings(fields)?.values;
+    let retention = read_retention(fields)?;
     let name = read_name(fields)?;
     let tombstones_end =
         Offset(if number & HAS_TOMBSTONES_END == 0 { 0 } else { fields.u64("tombstones end")? });
